@@ -7,7 +7,8 @@ import contextlib
 import socket
 import struct
 import threading
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Literal, TypeVar
 
 from tests.rabbit_node import _free_port
@@ -25,9 +26,11 @@ _BOTH: tuple[Direction, ...] = ("to the server", "to the client")
 class Proxy:
     """Passes connections on to a port of this machine, on a thread of its own, and breaks them when told to."""
 
-    def __init__(self, target: int) -> None:
+    def __init__(self, target: int, *, latency: float = 0.0) -> None:
         """Listen; `port` says where."""
         self._target = target
+        #: Seconds that data travels in each direction. Unlike `delay`, it does not limit throughput.
+        self.latency = latency
         #: Seconds that each piece is held up.
         self.delay = 0.0
         #: Bytes that came and were not passed on, for each direction.
@@ -141,7 +144,7 @@ class Proxy:
         """Pass one direction on until its sender ends it; that, too, waits while packets vanish."""
         gate = self._gates[direction]
         with contextlib.suppress(OSError):
-            while piece := await reader.read(_PIECE_BYTES):
+            async for piece in self._arrivals(reader):
                 if self.delay:
                     await asyncio.sleep(self.delay)
                 if not gate.is_set():
@@ -152,6 +155,25 @@ class Proxy:
                 await writer.drain()
         await gate.wait()
         writer.close()  # so that the other pump, too, comes to its end
+
+    async def _arrivals(self, reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+        """Yield each piece `latency` seconds after it was sent, and keep reading while it travels."""
+        travelling: deque[tuple[float, bytes]] = deque()
+        while True:
+            wait = travelling[0][0] - self._loop.time() if travelling else None
+            if wait is not None and wait <= 0:
+                yield travelling.popleft()[1]
+                continue
+            try:
+                piece = await asyncio.wait_for(reader.read(_PIECE_BYTES), wait)
+            except TimeoutError:
+                continue
+            if not piece:
+                break
+            travelling.append((self._loop.time() + self.latency, piece))
+        for due, piece in travelling:
+            await asyncio.sleep(due - self._loop.time())
+            yield piece
 
     def _cut(self, how: Literal["reset", "end"]) -> None:
         for line in self._lines:
