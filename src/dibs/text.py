@@ -1,6 +1,18 @@
-"""Text and numbers that strangers gave, made fit to show."""
+"""Text and numbers from outside dibs: cleaned on the way in, made safe to show on the way out."""
 
 from __future__ import annotations
+
+
+def trimmed(text: str) -> str:
+    """Return a typed, pasted or saved value without the blanks and invisible characters around it.
+
+    That includes line ends, no-break spaces, a byte order mark, zero-width characters and direction marks.
+    """
+    if text.isascii():
+        return text.strip()
+    from unicodedata import category  # noqa: PLC0415 -- rarely needed, and `import dibs` stays light
+
+    return text.strip("".join(sign for sign in set(text) if sign.isspace() or category(sign) == "Cf"))
 
 
 def visible(text: str) -> str:
