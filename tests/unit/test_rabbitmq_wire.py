@@ -237,6 +237,12 @@ def test_returns_are_the_servers_count_or_the_redelivered_flag() -> None:
     assert decoded({}).returns == 0
 
 
+def test_a_requeue_on_rabbitmq_4_3_is_neither_a_crash_nor_a_header() -> None:
+    received = decoded({"headers": {"x-acquired-count": 3}}, redelivered=True)
+
+    assert (received.returns, received.message.headers) == (0, {})
+
+
 def test_a_whole_number_of_seconds_to_keep_is_written_as_one() -> None:
     assert headers_of(msgspec.structs.replace(MESSAGE, keep=60.0))["dibs-keep"] == 60
     assert headers_of(msgspec.structs.replace(MESSAGE, keep=0.0))["dibs-keep"] == 0

@@ -36,7 +36,7 @@ from dibs.brokers.rabbitmq.missing import Missing
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.renewal import Renewal
 from dibs.brokers.rabbitmq.returns import add_earlier
-from dibs.brokers.rabbitmq.topology import LONG_RUN, Topology
+from dibs.brokers.rabbitmq.topology import Topology
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.message import Delivery, Message
 from dibs.url import Address
@@ -246,7 +246,6 @@ class Intake:
                         queue=self._topology.names.stored(queue),
                         on_message_callback=lambda *_: None,  # the tap has them
                         consumer_tag=tag,
-                        arguments={"x-consumer-timeout": LONG_RUN},  # from 4.3 on, where a queue has none
                     )
         except exceptions.AMQPError:
             return  # the channel is closed, and has told

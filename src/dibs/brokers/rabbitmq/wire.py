@@ -29,8 +29,10 @@ SHORT_STRING_BYTES = fields.SHORT_STRING_BYTES
 _CARRIED = ("content_encoding", "correlation_id", "reply_to", "app_id")
 #: Properties that act: the message would expire, or be refused under another login.
 _ACTING = ("expiration", "user_id", "cluster_id")
+#: The counters that a quorum queue adds to a delivery.
+_COUNTERS = ("x-delivery-count", "x-acquired-count")
 #: Headers that act, or that are the broker's to set.
-_ACTING_HEADERS = frozenset({"CC", "BCC", "x-death", "x-delivery-count", "x-acquired-count"})
+_ACTING_HEADERS = frozenset({"CC", "BCC", "x-death", *_COUNTERS})
 _ACTING_PREFIXES = ("x-first-death-", "x-last-death-")
 #: A delay level or a lease queue, in any namespace.
 _OWN_QUEUE = re.compile(r"(?:^|\.)dibs\.(delay|lease)\.")
@@ -205,6 +207,8 @@ def decode(
     returns: int | None = None if redelivered else 0
     if type(count := table.get("x-delivery-count")) is int:
         returns = count
+    elif "x-acquired-count" in table:
+        returns = 0  # RabbitMQ 4.3 omits `x-delivery-count` until a delivery has failed
     is_lease = way is not None and way[1] == "lease"
     if is_lease and returns is not None:
         returns += 1  # out of the hands of a worker that was lost; what was counted before that is not known
@@ -324,7 +328,7 @@ def _read_headers(headers: dict[str, Any], *, is_own_death: bool) -> tuple[dict[
     kept = {
         name: value
         for name, value in headers.items()
-        if name not in marks and name != "x-delivery-count" and not (is_own_death and _acts(name))
+        if name not in marks and name not in _COUNTERS and not (is_own_death and _acts(name))
     }
     return kept, msgspec.convert(marks, Marks)
 
