@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests import rabbit_releases
 from tests.rabbit_node import Node
-from tests.rabbit_releases import Nodes
+from tests.rabbit_releases import RELEASE
 from tests.worlds import MemoryWorld, World
 from tests.worlds_sqlite import SqliteWorld
 
 
 def pytest_configure() -> None:
-    """Heed Ctrl-C, and have programs heed it: in a run that was started in the background it is ignored by all."""
+    """Give the programs that tests start the plain environment of a user, whatever the test run itself has."""
+    for name in ("PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "DIBS_URL", "DIBS_APP"):
+        os.environ.pop(name, None)
+    # A run that was started in the background ignores Ctrl-C, and its children inherit that.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -32,22 +34,11 @@ def caches(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="session")
-def rabbit_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    """RabbitMQ servers of this test run's own, one of each release, which tests may kill and restart."""
-    with closing(Nodes(tmp_path_factory.mktemp("rabbit"))) as nodes:
-        yield nodes
-
-
-@pytest.fixture(scope="session")
-def rabbit_node(rabbit_nodes: Nodes) -> Node:
-    """The node of this machine's own release, for tests that one will do for."""
-    return rabbit_nodes["rabbitmq"]
-
-
-@pytest.fixture(params=rabbit_releases.NAMES)
-def each_rabbit_node(request: pytest.FixtureRequest, rabbit_nodes: Nodes) -> Node:
-    """The node of each release in turn."""
-    return rabbit_nodes[request.param]
+def rabbit_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """A RabbitMQ server of this test process's own, which tests may kill and restart."""
+    with Node(tmp_path_factory.mktemp("rabbit")) as node:
+        node.start()
+        yield node
 
 
 def make_world(name: str, request: pytest.FixtureRequest) -> World:
@@ -61,10 +52,10 @@ def make_world(name: str, request: pytest.FixtureRequest) -> World:
         case _:
             from tests.worlds_rabbitmq import RabbitWorld
 
-            return RabbitWorld(request.getfixturevalue("rabbit_nodes")[name])
+            return RabbitWorld(request.getfixturevalue("rabbit_node"))
 
 
-@pytest.fixture(params=["memory", "sqlite", *rabbit_releases.NAMES])
+@pytest.fixture(params=["memory", "sqlite", "rabbitmq"])
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     """Each broker in turn."""
     made = make_world(request.param, request)
@@ -72,14 +63,14 @@ def world(request: pytest.FixtureRequest) -> Iterator[World]:
     made.close()
 
 
-@pytest.fixture(params=["sqlite", *rabbit_releases.NAMES])
+@pytest.fixture(params=["sqlite", "rabbitmq"])
 def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
-    """Each broker that several processes can reach, in turn. See `rabbit_releases.on_one_rabbitmq`."""
+    """Each broker that several processes can reach, in turn."""
     made = make_world(request.param, request)
     yield made
     made.close()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say which releases of RabbitMQ the tests ran on, and why 4.x was not among them."""
-    terminalreporter.write_line(rabbit_releases.report())
+    """Name the release of RabbitMQ that the run used."""
+    terminalreporter.write_line(f"RabbitMQ: {'.'.join(map(str, RELEASE.version)) or 'not installed'}")

@@ -12,14 +12,13 @@ from types import TracebackType
 import pika
 
 from tests.rabbit_node import Node, _free_port
+from tests.rabbit_releases import RELEASE
 from tests.waiting import until
 
 _CONFIG = """\
 cluster_formation.peer_discovery_backend = classic_config
 cluster_partition_handling = pause_minority
 """
-#: A delayed message whose next queue had no leader just then is sent on after this time; by default 3 minutes.
-_ADVANCED = "[{rabbit, [{dead_letter_worker_publisher_confirm_timeout, 2000}]}].\n"
 #: Saves a minute; unknown to RabbitMQ 4.
 _HASTE = """\
 cluster_formation.randomized_startup_delay_range.min = 0
@@ -33,10 +32,7 @@ class ClusterNode(Node):
     def __init__(self, directory: Path, *, config: str, cookie: str, epmd_port: int) -> None:
         super().__init__(directory, config=config)
         self._epmd_port = epmd_port
-        directory.mkdir(parents=True)
-        (directory / ".erlang.cookie").write_text(cookie)
-        (directory / ".erlang.cookie").chmod(0o400)
-        (directory / "advanced.config").write_text(_ADVANCED)
+        self._cookie = cookie
 
     @property
     def is_running(self) -> bool:
@@ -66,7 +62,7 @@ class ClusterNode(Node):
 class Cluster:
     """Three nodes on one machine."""
 
-    def __init__(self, directory: Path, *, version: int = 3) -> None:
+    def __init__(self, directory: Path) -> None:
         """Choose the ports, and start the epmd; `start` starts the nodes."""
         epmd_port, cookie = _free_port(), secrets.token_hex(20)
         self.nodes = [ClusterNode(directory / name, config="", cookie=cookie, epmd_port=epmd_port) for name in "abc"]
@@ -75,7 +71,7 @@ class Cluster:
             for number, node in enumerate(self.nodes, 1)
         )
         for node in self.nodes:
-            node.join(_CONFIG + peers + (_HASTE if version == 3 else ""))
+            node.join(_CONFIG + peers + (_HASTE if RELEASE.version < (4,) else ""))
         self._epmd = subprocess.Popen(["epmd", "-port", str(epmd_port), "-address", "127.0.0.1"])
 
     @property
@@ -111,7 +107,7 @@ class Cluster:
     def close(self) -> None:
         """Kill all of it."""
         for node in self.nodes:
-            node.kill()
+            node.close()
         self._epmd.kill()
         self._epmd.wait()
 

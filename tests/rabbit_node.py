@@ -10,16 +10,18 @@ import contextlib
 import os
 import random
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 
-_BIN = "/usr/lib/rabbitmq/bin"  # the wrappers in /usr/sbin refuse users other than root and rabbitmq
-_LIB = "usr/lib/rabbitmq/lib"
+from tests.rabbit_releases import RELEASE, Release
+
 _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
 _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_available_override_value = 4GB\n"
@@ -34,7 +36,7 @@ class Node:
         self,
         directory: Path,
         *,
-        root: Path = Path("/"),
+        release: Release = RELEASE,
         config: str = "",
         has_management: bool = False,
         has_streams: bool = True,
@@ -42,9 +44,9 @@ class Node:
         """Choose the ports.
 
         Args:
-            directory: where all of its files go; kept between starts. Below `root`.
-            root: the system that RabbitMQ is installed in. Another one than the machine's own is entered by
-                chroot, which takes root's rights; nothing is mounted in it.
+            directory: where all of its files go; kept between starts. A node in a chroot cannot see it and uses
+                a temporary one there.
+            release: the installation to run.
             config: further lines for rabbitmq.conf.
             has_management: serve the management API too, at the port plus 10,000.
             has_streams: have streams, which only RabbitMQ 3 can be without.
@@ -54,8 +56,12 @@ class Node:
         self.starts = 0
         self._dist_port = _free_port()
         self._name = f"dibs{self.port}@localhost"
+        self._release = release
+        self._root = root = release.root
+        if root != Path("/"):
+            directory = Path(tempfile.mkdtemp(dir=root / "tmp", prefix="dibs-"))
         self._directory = directory
-        self._root = root
+        self._cookie = secrets.token_hex(20)
         #: The directory as the node itself sees it.
         self._home = Path("/") / directory.relative_to(root)
         self._config = config
@@ -77,10 +83,8 @@ class Node:
         """Start the node and wait until it speaks AMQP. Does nothing where it runs."""
         if self._process is not None:
             return
-        if not version_in(self._root):
-            raise FileNotFoundError(
-                f"No RabbitMQ in {self._root}: run `apt-get install rabbitmq-server` there for these tests."
-            )
+        if not self._release.version:
+            raise FileNotFoundError(f"No RabbitMQ in {self._release.place}. CONTRIBUTING.md says how to install it.")
         self._write_files()
         with (self._directory / "console.log").open("ab") as console:
             self._process = subprocess.Popen(
@@ -157,25 +161,32 @@ class Node:
         finally:
             self.ctl("eval", f"Size = {before}, {set_to}")
 
+    def close(self) -> None:
+        """Kill the node for good: its data is no longer needed, and a stop takes a second."""
+        self.kill()
+        if self._root != Path("/"):
+            shutil.rmtree(self._directory, ignore_errors=True)
+
     def __enter__(self) -> Node:
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.kill()  # nobody needs the data any more, and a stop takes a second
+        self.close()
 
     def _command(self, name: str) -> list[str]:
         """Return how to run a program of RabbitMQ's. It replaces what leads to it, so the pid is its own."""
+        program = str(self._release.programs / name)
         if self._root == Path("/"):
-            return [f"{_BIN}/{name}"]
-        return ["chroot", str(self._root), "env", f"--chdir={self._home}", f"{_BIN}/{name}"]
+            return [program]
+        return ["chroot", str(self._root), "env", f"--chdir={self._home}", program]
 
     def _write_files(self) -> None:
         self._directory.mkdir(parents=True, exist_ok=True)
         cookie = self._directory / ".erlang.cookie"
         if not cookie.exists():
-            cookie.write_text(secrets.token_hex(20))
+            cookie.write_text(self._cookie)
             cookie.chmod(0o400)
         lines = f"listeners.tcp.1 = 127.0.0.1:{self.port}\n"
         if self._root != Path("/"):
@@ -198,6 +209,7 @@ class Node:
         no_epmd = f"-start_epmd false -erl_epmd_port {self._dist_port}"
         return kept | {
             "HOME": directory,  # the cookie is read from there
+            "PATH": self._release.search_path,
             "LANG": "C.UTF-8",
             "detached": "1",  # the script then becomes the VM (exec), so our pid is the broker's
             "RABBITMQ_CONF_ENV_FILE": "/dev/null",
@@ -248,12 +260,6 @@ class Node:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
-
-
-def version_in(root: Path) -> str:
-    """Return the version of the RabbitMQ that is installed below `root`; empty if none is."""
-    found = sorted((root / _LIB).glob("rabbitmq_server-*"))
-    return found[-1].name.partition("-")[2] if found else ""
 
 
 def _free_port() -> int:

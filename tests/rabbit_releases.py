@@ -1,80 +1,51 @@
-"""The RabbitMQ releases that the run is held against: the machine's own, and 4.x in a chroot beside it.
+"""The RabbitMQ release that a test run uses.
 
-`tools/setup system` makes the chroot where it may. `DIBS_TEST_RABBITMQ4` names another one, or is "off".
+`DIBS_TEST_RABBITMQ=NAME` chooses `.releases/rabbitmq-NAME`, which `tools/releases` installs. The default is the
+system's own package.
 """
 
 from __future__ import annotations
 
 import os
-import tempfile
-from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
-from tests.rabbit_node import Node, version_in
-
-_PLACE = Path(__file__).resolve().parents[1] / ".rabbitmq4"
-_CHOSEN = os.environ.get("DIBS_TEST_RABBITMQ4", "")
-
-#: The root of the chroot.
-ROOT = Path(_CHOSEN or _PLACE / "root").resolve()
+_RELEASES = Path(__file__).resolve().parents[1] / ".releases"
 
 
-def why_not() -> str:
-    """Return why no test can run on 4.x; empty if all can."""
-    if _CHOSEN == "off":
-        return "DIBS_TEST_RABBITMQ4=off"
-    if os.geteuid() != 0:
-        return "only root may chroot"
-    if version_in(ROOT):
-        return ""
-    if _CHOSEN:
-        return f"there is no RabbitMQ in DIBS_TEST_RABBITMQ4={_CHOSEN}"
-    told = _PLACE / "why-not"
-    reason = told.read_text().strip() if told.exists() else ""
-    return reason or "it is not set up; run `tools/setup system`"
+@dataclass(frozen=True)
+class Release:
+    """An installation of RabbitMQ: a Debian system's package, or a conda environment."""
+
+    place: Path
+
+    @property
+    def root(self) -> Path:
+        """The root directory of its processes. Any other than `/` needs chroot."""
+        return Path("/") if self._is_conda else self.place
+
+    @property
+    def programs(self) -> Path:
+        """The folder of its scripts, seen from `root`. The wrappers in /usr/sbin refuse most users."""
+        return self.place / "lib/rabbitmq/sbin" if self._is_conda else Path("/usr/lib/rabbitmq/bin")
+
+    @property
+    def search_path(self) -> str:
+        """The value of PATH that finds its Erlang."""
+        return f"{self.place}/bin:" * self._is_conda + os.environ["PATH"]
+
+    @property
+    def version(self) -> tuple[int, ...]:
+        """Its version; empty if it is not installed."""
+        folder = "lib/rabbitmq" if self._is_conda else "usr/lib/rabbitmq/lib/*"
+        names = (found.name.removeprefix("rabbit-") for found in self.place.glob(f"{folder}/plugins/rabbit-*"))
+        return max((tuple(int(part) for part in name.split(".") if part.isdecimal()) for name in names), default=())
+
+    @property
+    def _is_conda(self) -> bool:
+        return (self.place / "conda-meta").is_dir()
 
 
-#: The releases by the names that tests have for them. The first is always there, or the tests fail.
-NAMES = ["rabbitmq"] if why_not() else ["rabbitmq", "rabbitmq4"]
-
-#: For tests in which the broker matters little: one release will do.
-on_one_rabbitmq = pytest.mark.parametrize("shared_world", ["sqlite", "rabbitmq"], indirect=True)
-
-
-class Nodes:
-    """One node of each release, started when it is first asked for."""
-
-    def __init__(self, directory: Path, *, has_management: bool = False) -> None:
-        """Choose where the machine's own release keeps its files; 4.x sees only what is below its root."""
-        self._directory = directory
-        self._has_management = has_management
-        self._nodes: dict[str, Node] = {}
-        self._stack = ExitStack()
-
-    def __getitem__(self, name: str) -> Node:
-        """Return the node of that release. A missing server fails the test."""
-        if name not in self._nodes:
-            node = self._stack.enter_context(self._make(name))
-            node.start()
-            self._nodes[name] = node
-        return self._nodes[name]
-
-    def close(self) -> None:
-        """Kill them all."""
-        self._stack.close()
-
-    def _make(self, name: str) -> Node:
-        if name == "rabbitmq":
-            return Node(self._directory, has_management=self._has_management)
-        place = tempfile.TemporaryDirectory(dir=ROOT / "tmp", prefix="dibs-", ignore_cleanup_errors=True)
-        return Node(Path(self._stack.enter_context(place)), root=ROOT, has_management=self._has_management)
-
-
-def report() -> str:
-    """Return what the run says in its last lines about the releases."""
-    own = version_in(Path("/")) or "none: rabbitmq-server is not installed"
-    if reason := why_not():
-        return f"This machine's RabbitMQ: {own}. NO TEST RAN ON RABBITMQ 4.x: {reason}."
-    return f"This machine's RabbitMQ: {own}. In a chroot: {version_in(ROOT)}."
+SYSTEM = Release(Path("/"))
+_CHOSEN = os.environ.get("DIBS_TEST_RABBITMQ")
+RELEASE = Release((_RELEASES / f"rabbitmq-{_CHOSEN}").resolve()) if _CHOSEN else SYSTEM

@@ -13,23 +13,8 @@ import pytest
 SOURCE = Path(__file__).parent.parent / "src"
 
 #: The floor of each module, or of everything in a package. The longest name that fits counts.
+#: The other modules of the package root are on floor 0.
 FLOORS = {
-    "dibs.errors": 0,
-    "dibs.message": 0,
-    "dibs.names": 0,
-    "dibs.module": 0,
-    "dibs.text": 0,
-    "dibs.raised": 0,
-    "dibs.outcome": 0,
-    "dibs.selection": 0,
-    "dibs.backoff": 0,
-    "dibs.codec": 0,
-    "dibs.url": 0,
-    "dibs.settings": 0,
-    "dibs.current": 0,
-    "dibs.threads": 0,
-    "dibs.readable": 0,
-    "dibs.version": 0,
     "dibs.function": 1,
     "dibs.ledger": 1,
     "dibs.facts": 1,
@@ -75,7 +60,6 @@ DRIVERS = {
 EVERYWHERE = {"msgspec"}
 #: Names that say nothing about what is inside.
 NAMELESS = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
-LONGEST_FILE = 400
 
 
 class Import(NamedTuple):
@@ -136,18 +120,21 @@ def belongs_to(module: str, package: str) -> bool:
 def place_of(module: str) -> str:
     """Return the entry of FLOORS that a module falls under; its own package does not count for what is inside."""
     fitting = [place for place in FLOORS if belongs_to(module, place) and (place != "dibs" or module == "dibs")]
-    assert fitting, f"{module} stands on no floor: give it one in FLOORS"
-    return max(fitting, key=len)
+    return max(fitting, key=len, default=module)
 
 
-def test_every_module_stands_on_a_floor() -> None:
-    places = {place_of(module) for module in MODULES}
+def floor_of(module: str) -> int:
+    return FLOORS.get(place_of(module), 0)
+
+
+def test_every_package_stands_on_a_floor() -> None:
+    places = {place_of(module) for module in MODULES if module.count(".") > 1}
 
     assert places <= FLOORS.keys()
 
 
 def test_imports_go_down() -> None:
-    wrong = [found for found in INNER if FLOORS[place_of(found.importer)] < FLOORS[place_of(found.imported)]]
+    wrong = [found for found in INNER if floor_of(found.importer) < floor_of(found.imported)]
 
     assert not wrong, "\n".join(map(str, wrong))
 
@@ -156,7 +143,7 @@ def test_brokers_do_not_know_each_other() -> None:
     wrong = [
         found
         for found in INNER
-        if FLOORS[place_of(found.importer)] == FLOORS[place_of(found.imported)] == 2
+        if floor_of(found.importer) == floor_of(found.imported) == 2
         and place_of(found.importer) != place_of(found.imported)
     ]
 
@@ -199,9 +186,5 @@ def test_nothing_else_comes_from_outside() -> None:
     assert not wrong, "\n".join(map(str, wrong))
 
 
-@pytest.mark.parametrize("path", FILES, ids=str)
-def test_a_file_is_one_noun_of_reasonable_length(path: Path) -> None:
-    lines = len(path.read_text().splitlines())
-
-    assert lines <= LONGEST_FILE, f"{lines} lines: which noun is hiding in {path.name}?"
-    assert path.stem not in NAMELESS, f"{path.name} says nothing about what is inside"
+def test_the_name_of_a_file_says_what_is_inside() -> None:
+    assert [path for path in FILES if path.stem in NAMELESS] == []

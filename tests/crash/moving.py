@@ -21,15 +21,12 @@ from dibs.moving.ends import Piece
 from dibs.moving.mover import Mover
 from tests.crash import tasks
 from tests.evidence import Event, events
-from tests.rabbit_releases import NAMES, Nodes
+from tests.rabbit_node import Node
 from tests.workers import ROOT, Worker
 from tests.worlds_rabbitmq import RabbitWorld
 
-#: Every direction there is, with each release.
-ROUTES = [
-    "sqlite-sqlite",
-    *(f"{origin}-{target}" for name in NAMES for origin, target in (("sqlite", name), (name, "sqlite"))),
-]
+#: Every direction there is.
+ROUTES = ["sqlite-sqlite", "sqlite-rabbitmq", "rabbitmq-sqlite"]
 #: Each broker as the source and as the target, once.
 EACH_END = ["sqlite-rabbitmq", "rabbitmq-sqlite"]
 
@@ -46,14 +43,14 @@ sys.exit(main(["move", *sys.argv[1:]]))
 class Route:
     """Where jobs are, and where they are to be."""
 
-    def __init__(self, name: str, nodes: Nodes, directory: Path) -> None:
+    def __init__(self, name: str, node: Node, directory: Path) -> None:
         self.namespace = f"t{new_id()[-12:]}"
         self.directory = directory
         self._stack = ExitStack()
         self._log = directory / "evidence.tsv"
         origin, target = name.split("-")
-        self.origin_url = self._url(origin, nodes, "origin.db")
-        self.target_url = self._url(target, nodes, "target.db")
+        self.origin_url = self._url(origin, node, "origin.db")
+        self.target_url = self._url(target, node, "target.db")
         self.origin, self.target = self.open(self.origin_url), self.open(self.target_url)
         #: What was named as possibly sent twice.
         self.doubts: list[str] = []
@@ -120,10 +117,10 @@ class Route:
     def _env(self) -> dict[str, str]:
         return {"DIBS_TEST_NAMESPACE": self.namespace, "DIBS_TEST_LOG": str(self._log)}
 
-    def _url(self, name: str, nodes: Nodes, file: str) -> str:
+    def _url(self, name: str, node: Node, file: str) -> str:
         if name == "sqlite":
             return f"sqlite:///{self.directory / file}"
-        world = RabbitWorld(nodes[name])
+        world = RabbitWorld(node)
         world.namespace = self.namespace
         self._stack.callback(world.close)
         world.open().queues(["default", "async", "left", "middle", "right", "plain"])

@@ -25,6 +25,7 @@ from tests.crash.conftest import Stage
 from tests.load import Load
 from tests.proxy import Direction, Proxy
 from tests.rabbit_node import Node
+from tests.rabbit_releases import SYSTEM
 from tests.waiting import receive_nothing, until
 from tests.workers import ROOT, Worker, is_alive
 from tests.worlds import MemoryWorld
@@ -379,7 +380,7 @@ def assert_all_gone(stage: Stage, worker: Worker, *, dead_letters: int = 0, is_r
 def test_a_server_without_streams_does_all_but_the_ledger_and_a_worker_says_so_once(
     make_stage: Callable[[str], Stage], tmp_path: Path
 ) -> None:
-    node = Node(tmp_path / "node", has_streams=False)
+    node = Node(tmp_path / "node", release=SYSTEM, has_streams=False)
     node.start()
     with contextlib.ExitStack() as stack:
         stack.callback(node.kill)

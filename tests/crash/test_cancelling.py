@@ -9,10 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.rabbit_releases import on_one_rabbitmq
 from tests.waiting import until
-
-pytestmark = on_one_rabbitmq
 
 
 def cancel(stage: Stage, job: str) -> str:

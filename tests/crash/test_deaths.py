@@ -17,7 +17,6 @@ import pytest
 from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS
 from tests.crash.conftest import Stage
-from tests.rabbit_releases import on_one_rabbitmq
 from tests.waiting import until
 from tests.workers import Worker, is_alive
 from tests.worlds_rabbitmq import RabbitWorld
@@ -173,7 +172,6 @@ def test_a_coroutine_that_cancels_itself_has_failed_and_its_slot_is_free(stage: 
     until(lambda: [letter.reason for letter in stage.app.broker.dead("async", limit=5)] == ["failed"])
 
 
-@on_one_rabbitmq
 def test_a_coroutine_that_cancels_itself_last_thing_is_done_and_harms_nobody(stage: Stage, tmp_path: Path) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
     stage.enqueue("wait_for_file", "neighbour", str(tmp_path / "over"))

@@ -25,7 +25,6 @@ from dibs.outcome import Dead, DeadLetter, Done, Released
 from tests.crash.moving import EACH_END, ROUTES, Route
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.rabbit_releases import Nodes
 from tests.waiting import job, receive, until
 from tests.worlds_sqlite import Process
 
@@ -33,30 +32,30 @@ _DAY_MS = 86_400_000
 
 
 @pytest.fixture(params=ROUTES)
-def any_route(request: pytest.FixtureRequest, rabbit_nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
+def any_route(request: pytest.FixtureRequest, rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
     """Every direction in turn."""
-    with closing(Route(request.param, rabbit_nodes, tmp_path)) as made:
+    with closing(Route(request.param, rabbit_node, tmp_path)) as made:
         yield made
 
 
 @pytest.fixture(params=EACH_END)
-def route(request: pytest.FixtureRequest, rabbit_nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
+def route(request: pytest.FixtureRequest, rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
     """Either broker as the source, and as the target."""
-    with closing(Route(request.param, rabbit_nodes, tmp_path)) as made:
+    with closing(Route(request.param, rabbit_node, tmp_path)) as made:
         yield made
 
 
 @pytest.fixture
-def up(rabbit_nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
+def up(rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
     """From SQLite to RabbitMQ."""
-    with closing(Route("sqlite-rabbitmq", rabbit_nodes, tmp_path)) as made:
+    with closing(Route("sqlite-rabbitmq", rabbit_node, tmp_path)) as made:
         yield made
 
 
 @pytest.fixture
-def down(rabbit_nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
+def down(rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
     """From RabbitMQ to SQLite."""
-    with closing(Route("rabbitmq-sqlite", rabbit_nodes, tmp_path)) as made:
+    with closing(Route("rabbitmq-sqlite", rabbit_node, tmp_path)) as made:
         yield made
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from dibs import Dibs
 from tests.crash.moving import EACH_END, Route, doubts_in
-from tests.rabbit_releases import Nodes
+from tests.rabbit_node import Node
 
 #: How often a mover is killed, and within how many seconds of its start.
 _KILLS, _WITHIN = 20, 0.5
@@ -23,9 +23,9 @@ _QUEUES = ["left", "middle", "right"]
 
 
 @pytest.fixture(params=EACH_END)
-def route(request: pytest.FixtureRequest, rabbit_nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
+def route(request: pytest.FixtureRequest, rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
     """Either broker as the source, and as the target."""
-    with closing(Route(request.param, rabbit_nodes, tmp_path)) as made:
+    with closing(Route(request.param, rabbit_node, tmp_path)) as made:
         yield made
 
 

@@ -6,10 +6,7 @@ import signal
 from pathlib import Path
 
 from tests.crash.conftest import Stage
-from tests.rabbit_releases import on_one_rabbitmq
 from tests.waiting import until
-
-pytestmark = on_one_rabbitmq  # what is tested here, the server has no part in
 
 
 def test_a_signal_adds_an_executor_and_its_slots(stage: Stage, tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.rabbit_releases import on_one_rabbitmq
 from tests.waiting import job, until
 from tests.workers import Worker
 from tests.worlds_sqlite import SqliteWorld
@@ -162,7 +161,6 @@ def context_switches(worker: Worker) -> int:
     return total
 
 
-@on_one_rabbitmq
 @pytest.mark.parametrize("slots", ["1", "2"], ids=["main thread", "threads"])
 def test_a_tasks_own_processes_end_as_elsewhere(stage: Stage, slots: str) -> None:
     stage.worker("-p", "1", "-c", slots, module="plain_tasks")

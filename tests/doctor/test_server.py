@@ -20,7 +20,6 @@ from dibs.outcome import Dead
 from tests.conformance.asking import a_run, life
 from tests.doctor.looking import found, look
 from tests.rabbit_node import Node
-from tests.rabbit_releases import NAMES, Nodes
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
 
@@ -34,23 +33,18 @@ LEDGER = {
 
 
 @pytest.fixture
-def rabbit(each_rabbit_node: Node) -> Iterator[RabbitWorld]:
-    """A namespace in the node of each release."""
-    with closing(RabbitWorld(each_rabbit_node)) as world:
+def rabbit(rabbit_node: Node) -> Iterator[RabbitWorld]:
+    """A namespace in the node."""
+    with closing(RabbitWorld(rabbit_node)) as world:
         yield world
 
 
 @pytest.fixture(scope="module")
-def managed_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    """Nodes with the management API."""
-    with closing(Nodes(tmp_path_factory.mktemp("managed"), has_management=True)) as nodes:
-        yield nodes
-
-
-@pytest.fixture(params=NAMES)
-def managed_node(request: pytest.FixtureRequest, managed_nodes: Nodes) -> Node:
-    """The one of each release in turn."""
-    return managed_nodes[request.param]
+def managed_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """A node with the management API."""
+    with Node(tmp_path_factory.mktemp("managed"), has_management=True) as node:
+        node.start()
+        yield node
 
 
 def findings(world: RabbitWorld, url: str | None = None, **options: Any) -> dict[str, Finding]:
@@ -169,7 +163,7 @@ def test_a_ledger_that_is_gone_is_told_and_not_made(rabbit: RabbitWorld) -> None
 )
 def test_a_stream_in_another_form_is_told_and_what_mends_it_does(
     rabbit: RabbitWorld,
-    each_rabbit_node: Node,
+    rabbit_node: Node,
     name: str,
     arguments: dict[str, Any],
     severity: str,
@@ -182,7 +176,7 @@ def test_a_stream_in_another_form_is_told_and_what_mends_it_does(
     broker.pause("a") if severity == "warning" else None
 
     told = findings(rabbit)["other-stream"]
-    each_rabbit_node.ctl(*shlex.split(told.mend, comments=True)[1:])
+    rabbit_node.ctl(*shlex.split(told.mend, comments=True)[1:])
     restarted = rabbit.open()
     restarted.send([job("a")])
     restarted.consume(["a"], limit=1)
@@ -217,9 +211,9 @@ def test_a_server_that_was_never_used_stays_so(rabbit: RabbitWorld) -> None:
     assert not any(rabbit.has_exchange(name) for name in ("dibs", "dibs.reply", "dibs.roll", "dibs.ledger"))
 
 
-def test_an_alarm_is_a_problem(rabbit: RabbitWorld, each_rabbit_node: Node) -> None:
+def test_an_alarm_is_a_problem(rabbit: RabbitWorld, rabbit_node: Node) -> None:
     rabbit.open().declare(QUEUES)
-    with each_rabbit_node.alarm():
+    with rabbit_node.alarm():
         until(lambda: "alarm" in findings(rabbit))
         told = findings(rabbit)["alarm"]
 
@@ -230,15 +224,15 @@ def test_an_alarm_is_a_problem(rabbit: RabbitWorld, each_rabbit_node: Node) -> N
 
 @pytest.mark.parametrize("may_declare", [True, False])
 def test_missing_rights_are_told_with_the_line_that_gives_them(
-    rabbit: RabbitWorld, each_rabbit_node: Node, may_declare: bool
+    rabbit: RabbitWorld, rabbit_node: Node, may_declare: bool
 ) -> None:
     rabbit.open().send([job("a")])
     rabbit.open().ledger.workers()
     until(lambda: rabbit.exists("dibs.ledger"))
     name = f"u{new_id()[-8:]}"
-    with each_rabbit_node.user(name, configure="^$", write="^$", read="^$") as url:
+    with rabbit_node.user(name, configure="^$", write="^$", read="^$") as url:
         told = findings(rabbit, url, may_declare=may_declare)["missing-rights"]
-        each_rabbit_node.ctl(*shlex.split(told.mend)[1:])
+        rabbit_node.ctl(*shlex.split(told.mend)[1:])
 
         assert told.severity == "problem"
         assert f"write {rabbit.stored('dibs')}" in told.what
@@ -247,25 +241,25 @@ def test_missing_rights_are_told_with_the_line_that_gives_them(
         assert not {"missing-rights", "unreadable"} & set(findings(rabbit, url, may_declare=may_declare))
 
 
-def test_that_a_login_may_not_ask_the_workers_is_told(rabbit: RabbitWorld, each_rabbit_node: Node) -> None:
+def test_that_a_login_may_not_ask_the_workers_is_told(rabbit: RabbitWorld, rabbit_node: Node) -> None:
     broker = rabbit.open()
     broker.consume(["a"], limit=1)
     until(lambda: rabbit.has_exchange("dibs.roll") and rabbit.has_exchange("dibs.reply"))
     name, own = f"u{new_id()[-8:]}", re.escape(rabbit.namespace)
     others = rf"^(?!{own}\.dibs\.(roll|reply)$).*$"
-    with each_rabbit_node.user(name, configure=".*", write=others, read=others) as url:
+    with rabbit_node.user(name, configure=".*", write=others, read=others) as url:
         told = findings(rabbit, url)["missing-rights"]
-        each_rabbit_node.ctl(*shlex.split(told.mend)[1:])
+        rabbit_node.ctl(*shlex.split(told.mend)[1:])
 
         for right in ("write", "read"):
             assert f"{right} {rabbit.stored('dibs.roll')}, {rabbit.stored('dibs.reply')}" in told.what
         assert not {"missing-rights", "unreadable"} & set(findings(rabbit, url))
 
 
-def test_what_a_producer_needs_no_right_for_is_a_warning(rabbit: RabbitWorld, each_rabbit_node: Node) -> None:
+def test_what_a_producer_needs_no_right_for_is_a_warning(rabbit: RabbitWorld, rabbit_node: Node) -> None:
     rabbit.open().declare(QUEUES)
     name, prefix = f"u{new_id()[-8:]}", rabbit.stored("dibs").replace(".", r"\.")
-    with each_rabbit_node.user(name, configure="^$", write=rf"^{prefix}(\.ledger)?$", read="^$") as url:
+    with rabbit_node.user(name, configure="^$", write=rf"^{prefix}(\.ledger)?$", read="^$") as url:
         told = findings(rabbit, url, may_declare=False)["missing-rights"]
 
     assert told.severity == "warning"

@@ -17,17 +17,17 @@ from tests.workers import Worker
 
 
 @pytest.fixture
-def shell(shell: Shell, each_rabbit_node: Node) -> Iterator[Shell]:
+def shell(shell: Shell, rabbit_node: Node) -> Iterator[Shell]:
     """A shell on RabbitMQ, each release in turn, with queues of its own."""
-    shell.env["DIBS_URL"] = each_rabbit_node.url
+    shell.env["DIBS_URL"] = rabbit_node.url
     tasks = shell.directory / "tasks.py"
     tasks.write_text(tasks.read_text().replace("Dibs()", f"Dibs(namespace='t{new_id()[-12:]}')"))
     yield shell
-    each_rabbit_node.start()
+    rabbit_node.start()
 
 
 def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
-    shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux, each_rabbit_node: Node
+    shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux, rabbit_node: Node
 ) -> None:
     start_worker("-p", "1")
     failed = shell.ok("enqueue", "tasks:app.fail").out.strip()
@@ -44,11 +44,11 @@ def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
     tmux.press("y")
     tmux.wait(" paused ")
 
-    each_rabbit_node.kill()
+    rabbit_node.kill()
     tmux.wait("shown is what was seen at")
     assert "tasks.fail" in tmux.screen
 
-    each_rabbit_node.start()
+    rabbit_node.start()
     tmux.wait("shown is what was seen at", gone=True)
     tmux.resize(120, 40)
     tmux.wait("45% half way")
@@ -83,7 +83,7 @@ def test_a_queue_whose_worker_is_busy_is_not_said_to_have_nobody(
 
 
 def test_a_probe_sees_busy_workers_and_a_server_that_hangs(
-    shell: Shell, start_worker: Callable[..., Worker], each_rabbit_node: Node
+    shell: Shell, start_worker: Callable[..., Worker], rabbit_node: Node
 ) -> None:
     assert shell.dibs("status", "--check").code == 9
     start_worker("-p", "1")
@@ -94,8 +94,8 @@ def test_a_probe_sees_busy_workers_and_a_server_that_hangs(
     assert (checked.code, checked.json()["without_consumers"], checked.json()["workers"]) == (0, [], 1)
     assert "can't list" in shell.refused("status", "--check", DIBS_APP="")
 
-    each_rabbit_node.freeze()
+    rabbit_node.freeze()
     try:
-        assert each_rabbit_node.url.rpartition("@")[2].rstrip("/") in shell.refused("status", "--check", code=1)
+        assert rabbit_node.url.rpartition("@")[2].rstrip("/") in shell.refused("status", "--check", code=1)
     finally:
-        each_rabbit_node.kill()  # which ends the freeze; the fixture starts it again
+        rabbit_node.kill()  # which ends the freeze; the fixture starts it again

@@ -91,9 +91,9 @@ class Stream:
 
 
 @pytest.fixture
-def stream(each_rabbit_node: Node) -> Iterator[Stream]:
+def stream(rabbit_node: Node) -> Iterator[Stream]:
     """A stream in each release in turn."""
-    with closing(Stream(each_rabbit_node)) as made:
+    with closing(Stream(rabbit_node)) as made:
         made.make()
         yield made
 
@@ -150,8 +150,8 @@ def test_a_reader_goes_on_live_while_other_channels_of_its_connection_work(strea
     stream.run(lambda _: reader.close())
 
 
-def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_missed(each_rabbit_node: Node) -> None:
-    with closing(Stream(each_rabbit_node)) as stream:
+def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_missed(rabbit_node: Node) -> None:
+    with closing(Stream(rabbit_node)) as stream:
         stream.make(**{"x-max-length-bytes": 2 * SMALL_SEGMENT, "x-stream-max-segment-size-bytes": SMALL_SEGMENT})
         for _ in range(12):
             stream.write(*[b"x" * 500] * 100)
