@@ -143,6 +143,8 @@ def _check_amount(name: str, amount: float) -> None:
 
 #: Set around each run; a thread or a coroutine sees its own.
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
+#: Set while a worker imports the app. Every enqueue calls it first.
+ON_ENQUEUE: ContextVar[Callable[[], None] | None] = ContextVar("dibs-on-enqueue", default=None)
 
 
 def current_job() -> CurrentJob:
