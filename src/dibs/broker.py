@@ -81,8 +81,9 @@ class Queue(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     #: "quorum": replicated, for dibs' own jobs. "classic": as strangers declare theirs (durable, no arguments).
+    #: "plain-quorum": a quorum queue without dibs' delivery limit, as the official tutorials declare it.
     #: Brokers other than RabbitMQ have one type and ignore it.
-    type: Literal["quorum", "classic"] = "quorum"
+    type: Literal["quorum", "plain-quorum", "classic"] = "quorum"
 
 
 class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):

@@ -217,13 +217,13 @@ def _decode_table(data: bytes, offset: int, depth: int) -> tuple[dict[str, Any],
     try:
         while offset < end:
             name, offset = _decode_short(data, offset)
-            table[name], offset = _decode_value(data, offset, depth)
+            table[name], offset = decode_value(data, offset, depth)
     except (struct.error, IndexError):
         pass  # the rest of it can't be read; what follows behind its end can
     return table, end
 
 
-def _decode_value(data: bytes, offset: int, depth: int) -> tuple[Any, int]:
+def decode_value(data: bytes, offset: int, depth: int) -> tuple[Any, int]:
     kind, offset = data[offset : offset + 1], offset + 1
     if kind in _NUMBERS:
         form = _NUMBERS[kind]
@@ -258,7 +258,7 @@ def _decode_list(data: bytes, offset: int, depth: int) -> tuple[list[Any], int]:
     offset += 4
     try:
         while offset < end:
-            value, offset = _decode_value(data, offset, depth)
+            value, offset = decode_value(data, offset, depth)
             values.append(value)
     except (struct.error, IndexError):
         pass  # as above
