@@ -38,6 +38,9 @@ from dibs.ledger.life import JobInfo, Progress, RunInfo
 from dibs.message import Message
 from dibs.outcome import Bury, Cancelled, Dead, Done, JobCancelled, JobTimeout, Outcome, Released, Retry, RetryIn, Run
 from dibs.task import Task
+from dibs.version import VERSION as _VERSION
+
+__version__ = _VERSION
 
 __all__ = [
     "AccessRefused",

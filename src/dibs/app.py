@@ -12,15 +12,18 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
-from dibs import codec
+from dibs import codec, limits, notices
 from dibs.backoff import Backoff
 from dibs.broker import Broker, Queue
+from dibs.commands import command
 from dibs.connection import Connection
+from dibs.current import ON_ENQUEUE
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.job import Job, Prepared, messages_of
 from dibs.listener import Listener, make_listener
 from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message
-from dibs.names import check_id, check_queue_name
+from dibs.module import find_app
+from dibs.names import check_id, check_queue_name, warn_if_too_long
 from dibs.queues import Queues, QueueType
 from dibs.task import AnyTask, ErrorKinds, Options, Policy, Task, TaskDecorator, make_task
 
@@ -39,8 +42,8 @@ class Dibs:
     """A registry of tasks and consumers that share a broker. Share it between threads; a fork is fine.
 
     Args:
-        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory, which only a
-            worker or a command at a terminal creates. See `docs/reference/url.md`.
+        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory, which a worker
+            creates, or a producer with a warning. See `docs/reference/url.md`.
         namespace: put before every name in the broker, so that several apps can share it.
         handover_timeout: seconds that handing over waits for the broker at the most.
         declare: False: make no queues (for users of RabbitMQ without the right to).
@@ -190,7 +193,8 @@ class Dibs:
             name: at most 180 bytes, without `*` and `#`.
             type: on RabbitMQ, should the queue not exist: "quorum" (replicated; a task's queue is that) or
                 "classic" (durable, no other arguments, as strangers declare theirs; any other queue is that).
-                Other brokers have one type.
+                "plain-quorum" is a quorum queue as the official RabbitMQ tutorials declare it; the server's delivery
+                limit (20 on RabbitMQ 4) applies to it. Other brokers have one type.
 
         Raises:
             BadName, BadOption: a value is out of bounds.
@@ -230,17 +234,11 @@ class Dibs:
         Raises:
             UnknownQueue: the queue is neither a consumer's, a task's nor declared.
             BadArguments: the body or a header has no JSON form.
+            MessageTooLarge: the body or the headers are over a limit; see `docs/reference/limits.md`.
             BrokerError: it was not stored, or (`HandoverUncertain`) nobody knows.
         """
         options = Options(queue=queue, priority=priority, delay=delay, at=at, expires=expires, id=id)
-        if listener := self._listeners.get(queue):
-            kept = listener.options
-            options = msgspec.structs.replace(options, keep=kept.keep, is_private=kept.is_private)
-        data, content_type = codec.encode_plain(body)
-        codec.check_headers(headers or {})
-        message = options.fill(options.make_blank(content_type=content_type, headers=headers), data)
-        self._send((message,))
-        return message.id
+        return self._send_all((body,), options, headers)[0]
 
     def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Hand over many calls at once: one round trip, one commit; all or none on SQLite.
@@ -272,7 +270,7 @@ class Dibs:
         if (send_in := getattr(broker, "send_in", None)) is None:
             raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {broker.location}.")
         messages = messages_of(prepared)
-        self._queues.check(messages)
+        self._check(messages)
         self._pass_on(messages, lambda checked: send_in(connection, checked))
         return Job.of(messages, self, is_ours=False)  # until the caller commits, nobody knows them
 
@@ -296,6 +294,8 @@ class Dibs:
         broker = self._connection.broker
         if not self._queues.is_declared:
             self._queues.declare(broker)  # by each thread: who waits for another one waits longer than he may
+            for queue in self._queues.names:
+                warn_if_too_long(self.namespace, queue)
         return broker
 
     @property
@@ -368,14 +368,50 @@ class Dibs:
         """Let go of the broker's connections; the next use opens them again. Safe to call twice."""
         self._connection.close()
 
+    def _send_all(
+        self, bodies: Iterable[Any], options: Options, headers: Mapping[str, Any] | None = None
+    ) -> list[str]:
+        """Send plain messages as one batch, and return their ids."""
+        if listener := self._listeners.get(options.queue):
+            kept = listener.options
+            options = msgspec.structs.replace(options, keep=kept.keep, is_private=kept.is_private)
+        codec.check_headers(headers or {})
+        messages = [
+            options.fill(options.make_blank(content_type=content_type, headers=headers), data)
+            for data, content_type in map(codec.encode_plain, bodies)
+        ]
+        self._send(messages)
+        return [message.id for message in messages]
+
     def _hand_over(self, messages: Sequence[Message]) -> list[Job[Any]]:
         self._send(messages)
         return Job.of(messages, self, is_ours=True)
 
     def _send(self, messages: Sequence[Message]) -> None:
         if messages:
-            self._queues.check(messages)
+            self._check(messages)
+            if self._connection.create_default() and ON_ENQUEUE.get() is None:  # a worker has its own warning
+                self._report_new_database()
             self._pass_on(messages, self.broker.send)
+
+    def _check(self, messages: Sequence[Message]) -> None:
+        if (notify := ON_ENQUEUE.get()) is not None:
+            notify()
+        self._queues.check(messages)
+        for message in messages:
+            if message.headers or message.properties:
+                limits.check_headers(message)
+                if change := limits.find_amqp_change(message.headers):
+                    notices.warn(f"{change} Put the value into the body.")
+
+    def _report_new_database(self) -> None:
+        functions = [task.function for task in self._tasks.values()]
+        functions += [listener.function for listener in self._listeners.values()]
+        app = find_app(self, [getattr(function, "__module__", "") for function in functions])
+        notices.log(
+            f"Created the database {self._connection.broker.location}, because DIBS_URL is not set. "
+            f"To run its jobs, start a worker in that directory: {command('worker', app)}"
+        )
 
     def _pass_on(self, messages: Sequence[Message], send: Callable[[Sequence[Message]], None]) -> None:
         if self.tracing is None:

@@ -8,7 +8,8 @@ import threading
 
 from dibs.broker import Broker
 from dibs.brokers import connect, read
-from dibs.errors import BadOption
+from dibs.errors import BadOption, StoreUnusable
+from dibs.text import trimmed
 from dibs.url import Address, of_file
 
 
@@ -29,7 +30,7 @@ class Connection:
     """Share it between threads.
 
     Args:
-        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory, which is then not made.
+        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory. See `create_default`.
         namespace, handover_timeout, may_declare: see `dibs.brokers.connect`.
 
     Raises:
@@ -48,15 +49,31 @@ class Connection:
         self._may_create: bool | None = None
         self._lock = ProcessLock()
         self._broker: Broker | None = None
+        #: The URL of `_broker`: the working directory and the environment may change after first use.
+        self._used_url = ""
+        self._used_address: Address | None = None
+        #: Whether `_broker` is the default file, and `create_default` has not looked for that file yet.
+        self._may_lack_default = False
         #: What the URL named when it was given; a broker that nobody uses, in an executor say, is not even imported.
         self._address: Address | None = None if url is None else read(url)
 
     @property
     def url(self) -> str:
         """The broker's URL, with its password."""
-        if url := self._given_url or os.environ.get("DIBS_URL"):
+        if self._broker is not None:
+            return self._used_url
+        if url := self._named_url():
             return url
         return of_file(os.path.abspath("dibs.db"))  # noqa: PTH100 -- pathlib is not imported yet, as often as not
+
+    @property
+    def absolute_url(self) -> str:
+        """The URL in a form that names the same SQLite file from every working directory."""
+        address = self._used_address or self._address or read(self.url)
+        if address.scheme != "sqlite":
+            return self.url
+        _, mark, query = self.url.partition("?")
+        return of_file(address.path or "") + mark + query
 
     @property
     def broker(self) -> Broker:
@@ -64,14 +81,30 @@ class Connection:
         if self._broker is None:
             with self._lock:
                 if self._broker is None:
-                    self._broker = self._connect(self._address or self.url)
+                    self._broker = self._connect()
         return self._broker
+
+    def create_default(self) -> bool:
+        """Create the default file if that is the broker and is missing. Return whether this call created it.
+
+        Only producers call this. A reader in the wrong directory must get an error, not an empty database.
+
+        Raises:
+            StoreUnusable: the file cannot be created.
+        """
+        broker = self.broker
+        if not self._may_lack_default:
+            return False
+        with self._lock:  # closing a descriptor would drop the locks of a thread that had opened the database
+            is_created = _create(broker.location)
+            self._may_lack_default = False
+        return is_created
 
     def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
         """Mean another broker from now on, or say whether its file may be made, or wait for less long."""
         with self._lock:
             self.close()
-            self._broker = None
+            self._broker = self._used_address = None
             if url:
                 self._given_url, self._address = url, read(url)
             self._handover_timeout = min(self._handover_timeout, patience)
@@ -83,12 +116,30 @@ class Connection:
         if self._broker is not None:
             self._broker.close()
 
-    def _connect(self, url: str | Address) -> Broker:
-        is_named = self._given_url is not None or bool(os.environ.get("DIBS_URL"))
+    def _named_url(self) -> str:
+        return self._given_url or trimmed(os.environ.get("DIBS_URL", ""))
+
+    def _connect(self) -> Broker:
+        is_named = bool(self._named_url())
+        self._used_url = self.url
+        self._used_address = self._address or read(self._used_url)
+        self._may_lack_default = not is_named and self._may_create is None
         return connect(
-            url,
+            self._used_address,
             namespace=self._namespace,
             handover_timeout=self._handover_timeout,
             may_declare=self._may_declare,
             may_create=is_named if self._may_create is None else self._may_create,
         )
+
+
+def _create(path: str) -> bool:
+    try:
+        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
+    except FileExistsError:
+        return False
+    except OSError as error:
+        raise StoreUnusable(
+            f"Cannot create the database {path}: {error.strerror}. Set DIBS_URL to a file in a writable directory."
+        ) from error
+    return True

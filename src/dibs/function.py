@@ -17,11 +17,9 @@ import msgspec
 
 from dibs.codec import ENCODER, contains_nan, one_line
 from dibs.errors import BadArguments, BadTask
-from dibs.module import find_module
+from dibs.module import MAIN, name_program
 
 _Kind = inspect.Parameter
-#: What a program's main module is called: in itself, and in a child that `multiprocessing` spawned.
-_MAIN = ("__main__", "__mp_main__")
 
 
 class Unreadable(Exception):
@@ -312,17 +310,13 @@ def task_name(function: Callable[..., Any]) -> str:
     if "." in name:
         raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
     module = function.__module__
-    return f"{_main_module(function) if module in _MAIN else module}.{name}"
+    return f"{_main_module(function) if module in MAIN else module}.{name}"
 
 
 def _main_module(function: Callable[..., Any]) -> str:
     """Return the name under which others import the program that `function` stands in."""
     # Not sys.modules["__main__"]: in a spawned child that is still another one while the program is imported.
-    main = getattr(inspect.unwrap(function), "__globals__", {})
-    if (spec := main.get("__spec__")) is not None:
-        return str(spec.name)  # python -m package.module
-    file: str | None = main.get("__file__")
-    return find_module(file)[1] if file else "__main__"
+    return name_program(getattr(inspect.unwrap(function), "__globals__", {}))
 
 
 #: What can be written as JSON of these comes back as it was.

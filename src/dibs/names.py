@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dibs.errors import BadName
+from dibs.notices import warn
 
 #: Longest queue name in UTF-8 bytes: it is the last word of an AMQP routing key of 255 bytes, behind the
 #: words of the delay levels.
 QUEUE_NAME_BYTES = 180
+#: The same with the namespace and its dot: the 29 delay levels take two bytes each.
+_FULL_NAME_BYTES = 197
 #: Longest task name in UTF-8 bytes: an AMQP short string is 255 bytes long.
 TASK_NAME_BYTES = 200
 #: Longest job id in UTF-8 bytes.
@@ -33,6 +36,12 @@ def check_queue_name(name: str) -> str:
             f"'{DEAD_SUFFIX}' are dibs' own. Choose another one."
         )
     return name
+
+
+def warn_if_too_long(namespace: str, queue: str) -> None:
+    """Warn if RabbitMQ would refuse this queue in this namespace."""
+    if (size := len(f"{namespace}.{queue}".encode())) > _FULL_NAME_BYTES:
+        warn(f"Queue {queue!r} has {size} bytes with its namespace. RabbitMQ accepts at most {_FULL_NAME_BYTES}.")
 
 
 def check_task_name(name: str) -> str:

@@ -149,18 +149,56 @@ def test_a_wrong_url_in_the_environment_is_told_at_first_use(here: Path, monkeyp
         app.task(work).enqueue()
 
 
-@pytest.mark.parametrize("value", [None, ""])
-def test_without_any_url_a_producer_creates_no_file(
-    here: Path, monkeypatch: pytest.MonkeyPatch, value: str | None
-) -> None:
+@pytest.mark.parametrize("value", [None, "", " \r\n"])
+def test_without_any_url_a_producer_creates_the_file_with_one_warning(here, monkeypatch, caplog, value):
     if value is not None:
         monkeypatch.setenv("DIBS_URL", value)
-    app = Dibs()
+    monkeypatch.syspath_prepend(Path(__file__).parents[2])
+    apps = Dibs(), Dibs()
+    monkeypatch.setitem(globals(), "jobs", apps[0])
 
-    with pytest.raises(BrokerError, match=r"dibs\.db.*worker.*DIBS_URL"):
+    for app in apps:
+        task = app.task(work)
+        assert [task.enqueue().status() for _ in range(2)] == ["ready"] * 2
+        app.close()
+
+    (warning,) = caplog.messages
+    assert f"Created the database {here}/dibs.db" in warning
+    assert warning.endswith(f"dibs worker {os.path.relpath(__file__)}:jobs")
+    assert (here / "dibs.db").stat().st_mode & 0o777 == 0o600
+
+
+def test_without_any_url_reading_creates_no_file(here):
+    with pytest.raises(BrokerError, match=r"no database .*dibs\.db"):
+        Dibs().job("1").status()
+
+    assert not list(here.iterdir())
+
+
+def test_a_producer_that_may_not_create_the_default_file_does_not(here):
+    app = Dibs()
+    app.use(may_create=False)
+
+    with pytest.raises(BrokerError, match=r"no database .*dibs\.db"):
         app.task(work).enqueue()
 
     assert not list(here.iterdir())
+
+
+@pytest.mark.parametrize("form", ["{} ", " {}", "{}\r\n", "\ufeff{}", "{}\u200b"], ids=ascii)
+def test_blanks_around_the_url_in_the_environment_are_removed(here, monkeypatch, form):
+    monkeypatch.setenv("DIBS_URL", form.format("sqlite:///queue.db"))
+
+    assert Dibs().broker.location == str(here / "queue.db")
+
+
+def test_the_default_url_stays_the_same_after_first_use(here, monkeypatch):
+    app = Dibs()
+    location = app.broker.location
+
+    monkeypatch.chdir(here.parent)
+
+    assert app.url == f"sqlite:///{location}"
 
 
 def test_without_any_url_the_file_that_a_worker_made_is_used(here: Path) -> None:
