@@ -5,34 +5,95 @@ The event loop's own threads are few (six on two processors), and its name looku
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import functools
 import os
+import sys
+import threading
+from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
 if TYPE_CHECKING:
-    from concurrent.futures import ThreadPoolExecutor
+    from concurrent.futures import Future
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 #: Calls that wait for a broker at the same time; further ones stand in line. A thread is made when none is free.
 _MOST = 64
+#: Seconds after which an idle thread ends. The process's exit waits for it.
+_IDLE_TIMEOUT = 0.05
 
 
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that blocks, without blocking the event loop. It sees the caller's context variables."""
-    import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
-
     call = functools.partial(contextvars.copy_context().run, function, *args, **kwargs)
-    return await asyncio.get_running_loop().run_in_executor(_pool(os.getpid()), call)
+    return await _pool(os.getpid()).run(call)
 
 
 @functools.cache
-def _pool(pid: int) -> ThreadPoolExecutor:
+def _pool(pid: int) -> Pool:
     """Return the threads of this process: a forked child has none of its parent's."""
     del pid
-    from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415 -- see `in_thread`
+    return Pool("dibs-call", is_daemon=False)
 
-    return ThreadPoolExecutor(_MOST, thread_name_prefix="dibs-call")
+
+class Pool:
+    """Threads that exist only while there is work.
+
+    A `ThreadPoolExecutor` keeps its threads for ever, and refuses work once the main thread has ended.
+    """
+
+    def __init__(self, name: str, *, is_daemon: bool) -> None:
+        self._name = name
+        self._is_daemon = is_daemon
+        self._changed = threading.Condition()
+        self._calls: deque[Callable[[], None]] = deque()
+        self._threads = self._idle = 0
+
+    async def run(self, function: Callable[[], T]) -> T:
+        """Call `function` on one of the threads, or on the caller's if Python cannot start any."""
+        import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
+        from concurrent.futures import Future  # noqa: PLC0415
+
+        future: Future[T] = Future()
+        if sys.is_finalizing() or not self._submit(functools.partial(_resolve, future, function)):
+            return function()
+        return await asyncio.wrap_future(future)
+
+    def _submit(self, call: Callable[[], None]) -> bool:
+        with self._changed:
+            if len(self._calls) >= self._idle and self._threads < _MOST:
+                with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread in an exit handler
+                    threading.Thread(target=self._serve, name=self._name, daemon=self._is_daemon).start()
+                    self._threads += 1
+            if not self._threads:
+                return False
+            self._calls.append(call)
+            self._changed.notify()
+            return True
+
+    def _serve(self) -> None:
+        while call := self._next_call():
+            call()
+            del call  # an idle thread must not keep an app alive
+
+    def _next_call(self) -> Callable[[], None] | None:
+        with self._changed:
+            self._idle += 1
+            self._changed.wait_for(lambda: self._calls, _IDLE_TIMEOUT)
+            self._idle -= 1
+            if self._calls:
+                return self._calls.popleft()
+            self._threads -= 1
+            return None
+
+
+def _resolve(future: Future[T], function: Callable[[], T]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 -- raised again in the coroutine that waits
+            future.set_exception(error)

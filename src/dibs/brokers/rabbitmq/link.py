@@ -7,7 +7,6 @@ nothing of queues; it tells its owner when a connection is there and when it is 
 from __future__ import annotations
 
 import asyncio
-import atexit
 import concurrent.futures
 import contextlib
 import itertools
@@ -23,6 +22,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq import faults, login
 from dibs.brokers.rabbitmq.channel import Connection, connect
+from dibs.brokers.rabbitmq.loop import Loop
+from dibs.closing import close_at_exit
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.url import Address
 
@@ -80,19 +81,23 @@ class Link:
         self._is_closing = False
         self._task: asyncio.Task[Any] | None = None
         _quieten_pika()
-        self._loop = asyncio.new_event_loop()
-        #: Closes what `waker` has opened.
-        self._wakers = contextlib.ExitStack()
+        self._loop = Loop(f"dibs-rabbitmq-{role}")
+        #: Other threads must wait for the I/O thread through this: see `Loop.block`.
+        self.block = self._loop.block
         self._news = asyncio.Event()
         self._asked = asyncio.Event()
-        self._thread = threading.Thread(target=self._main, name=f"dibs-rabbitmq-{role}", daemon=True)
-        self._thread.start()
-        atexit.register(self.close)
+        self._loop.start(self._serve())
+        close_at_exit(self)
 
     @property
     def is_alive(self) -> bool:
         """Whether its thread runs. In a forked child it does not."""
-        return self._thread.is_alive()
+        return self._loop.is_alive
+
+    @property
+    def has_thread(self) -> bool:
+        """Whether it also works between calls of `block` and `wait`."""
+        return self._loop.has_thread
 
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
         """Run `function` on the I/O thread, soon. Returns at once.
@@ -110,7 +115,7 @@ class Link:
 
         Any thread may call it. It raises a DibsError where the link is closed.
         """
-        receiver, sender = map(self._wakers.enter_context, socket.socketpair())
+        receiver, sender = map(self._loop.resources.enter_context, socket.socketpair())
         receiver.setblocking(False)
         sender.setblocking(False)
 
@@ -150,8 +155,11 @@ class Link:
 
     def wait(self, future: concurrent.futures.Future[_T], timeout: float, doing: str) -> _T:
         """Return what came of what `begin` began. Raises as `run` does."""
+        is_done = threading.Event()
+        future.add_done_callback(lambda _: is_done.set())
+        self.block(is_done.wait, timeout)
         try:
-            return future.result(timeout)
+            return future.result(0)
         except concurrent.futures.CancelledError as error:
             raise DibsError(f"The connection to {self.location} was closed while {doing}.") from error
         except TimeoutError as error:
@@ -168,10 +176,10 @@ class Link:
         Args:
             is_heard: False: the server reads nothing at the moment, so its answer is not waited for.
         """
-        atexit.unregister(self.close)
         if self.is_alive:
-            self.post(self._begin_close, _CLOSE_TIMEOUT if is_heard else 0.0)
-            self._thread.join(_JOIN_TIMEOUT)
+            with contextlib.suppress(DibsError):  # another thread has just closed it
+                self.post(self._begin_close, _CLOSE_TIMEOUT if is_heard else 0.0)
+            self._loop.join(_JOIN_TIMEOUT)
 
     def _closed(self) -> DibsError:
         return DibsError(f"The connection to {self.location} is closed.")
@@ -194,14 +202,6 @@ class Link:
             if self._refusals > refusals and self.trouble is not None:
                 raise self.trouble
         return self._connection
-
-    def _main(self) -> None:
-        with (
-            self._wakers,
-            asyncio.Runner(loop_factory=lambda: self._loop) as runner,
-            contextlib.suppress(asyncio.CancelledError),
-        ):
-            runner.run(self._serve())
 
     async def _serve(self) -> None:
         self._task = asyncio.current_task()
@@ -242,7 +242,8 @@ class Link:
             self._tell()
             self._owner.on_refused(trouble)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._asked.wait(), _REFUSED_PAUSE)
+                async with asyncio.timeout(_REFUSED_PAUSE):
+                    await self._asked.wait()
         await self._pause()
 
     async def _pause(self) -> None:
@@ -260,6 +261,8 @@ class Link:
         self._news = asyncio.Event()
 
     def _begin_close(self, patience: float) -> None:
+        if self._is_closing:
+            return
         self._is_closing = True
         if self._connection is not None and self._connection.is_open:
             self._connection.close()

@@ -7,6 +7,7 @@ import os
 import sqlite3
 import threading
 import time
+import weakref
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, NamedTuple
@@ -16,6 +17,7 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.closing import close_with
 from dibs.errors import BrokerBusy
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Status
@@ -208,13 +210,15 @@ class RabbitLedger:
                 from dibs.brokers.rabbitmq.ledger.follower import Follower  # noqa: PLC0415
 
                 self._open_follower = Follower(self._address, self._streams, timeout=self._timeout)
+                close_with(self, self._open_follower)
             return self._open_follower
 
     def _replies(self) -> Replies:
         self._check_process()
         with self._lock:
             if self._open_replies is None:
-                self._open_replies = Replies(self._address, self._streams, self._on_queue)
+                self._open_replies = Replies(self._address, self._streams, _weakly(self._on_queue))
+                close_with(self, self._open_replies)
             return self._open_replies
 
     def _check_process(self) -> None:
@@ -266,6 +270,12 @@ class RabbitLedger:
             elif future.set_running_or_notify_cancel():
                 future.set_result(None)
         return later
+
+
+def _weakly(callback: Callable[[str], None]) -> Callable[[str], None]:
+    """Wrap the broker's callback so that an I/O thread that has it does not keep the broker alive."""
+    reference = weakref.ref(callback)
+    return lambda name: None if (alive := reference()) is None else alive(name)
 
 
 def _look_up(

@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.ledger.lookout import Lookout
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.login import heartbeat
-from dibs.errors import AccessRefused, BrokerBusy, DibsError
+from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
 from dibs.ledger.life import Ending
 from dibs.ledger.snapshot import Snapshot
 from dibs.message import now_ms
@@ -103,6 +103,8 @@ class Replies:
 
     def watch(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002 -- the API's word
         """Have a future told how a job ends that this process has handed over. Its id is of dibs' own making."""
+        if not self._link.has_thread:
+            raise UsageError("Cannot wait for a result: Python is exiting and starts no more threads.")
         self._link.post(self._watch, id, future, made_at(id))
 
     def watch_from(self, offset: int, id: str, future: Future[Ending | None]) -> None:  # noqa: A002

@@ -1,0 +1,104 @@
+"""A connection's event loop and its thread, usable in every phase of a process.
+
+Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. Callers then run the loop themselves
+for as long as they wait for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any
+
+from dibs.threads import Pool
+
+#: Seconds that a caller runs the loop before it checks again whether its wait is over.
+_TURN = 0.002
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Runs one coroutine to its end, then closes."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        #: Closed together with the loop.
+        self.resources = contextlib.ExitStack()
+        #: False if the loop runs only inside `block`.
+        self.has_thread = False
+        self._io_thread = threading.Thread(target=self._run_to_end, name=name, daemon=True)
+        self._turn = threading.Lock()
+        self._lookups = Pool("dibs-lookup", is_daemon=True)
+
+    def start(self, main: Coroutine[Any, Any, None]) -> None:
+        """Run `main` in the background.
+
+        Raises:
+            RuntimeError: the system has no more threads.
+        """
+        self._main = self.create_task(main)
+        if sys.is_finalizing():
+            return
+        try:
+            self._io_thread.start()
+        except RuntimeError as error:
+            if "interpreter shutdown" not in str(error):
+                self._abort()
+                raise
+        else:
+            self.has_thread = True
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether it still takes work. In a forked child it does not."""
+        return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
+
+    def block(self, wait: Callable[..., bool], timeout: float) -> bool:
+        """Return `wait(timeout=timeout)`, which waits for something that the loop does."""
+        if self.has_thread:
+            return wait(timeout=timeout)
+        deadline = time.monotonic() + timeout
+        while not wait(timeout=0):
+            with self._on_this_thread():
+                if self.is_closed() or time.monotonic() >= deadline:
+                    return False
+                self.run_until_complete(asyncio.sleep(_TURN))
+        return True
+
+    def join(self, timeout: float) -> None:
+        """Wait until the coroutine has ended and the loop is closed."""
+        if self.has_thread:
+            self._io_thread.join(timeout)
+        else:
+            self.block(lambda **_: self._main.done(), timeout)
+            self._abort()
+
+    async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
+        """Look up a host without the default executor, which refuses work once the main thread has ended."""
+        return await self._lookups.run(functools.partial(socket.getaddrinfo, *args, **kwargs))
+
+    def _abort(self) -> None:
+        with self._on_this_thread():
+            if not self.is_closed():
+                self._main.cancel()
+                self._run_to_end()
+
+    def _run_to_end(self) -> None:
+        with self.resources, asyncio.Runner(loop_factory=lambda: self), contextlib.suppress(asyncio.CancelledError):
+            self.run_until_complete(self._main)
+
+    @contextlib.contextmanager
+    def _on_this_thread(self) -> Iterator[None]:
+        """Set the caller's own loop aside, if it has one: asyncio allows one running loop per thread."""
+        with self._turn:
+            outer = asyncio._get_running_loop()  # noqa: SLF001 -- exported for implementers of loops
+            asyncio._set_running_loop(None)  # noqa: SLF001
+            try:
+                yield
+            finally:
+                asyncio._set_running_loop(outer)  # noqa: SLF001
