@@ -8,7 +8,7 @@ those who wrote. Of several ends of one life the first that is added counts: all
 
 from __future__ import annotations
 
-from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Enqueued, Noted
+from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Enqueued, Interrupted, Noted
 from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
 #: States as the tables number them.
@@ -174,6 +174,12 @@ class Account:
             self.begun.append(begun)
             self.had_begun = True
 
+    def add_interrupted(self, entry: Interrupted) -> None:
+        """Record a run that was cut off."""
+        if self._is_of_a_run_of_this_life(entry):
+            self._name(entry.queue, entry.task)
+            self.runs.append((entry.attempt, entry.started, entry.ended, entry.worker, "interrupted", None))
+
     def add_noted(self, entry: Noted) -> None:
         """Take in what it said of itself while it ran."""
         if entry.at < self.replayed or entry.at < _second(self.enqueued):
@@ -243,7 +249,7 @@ class Account:
             self.priority, self.body, self.content_type, self.note = DEFAULT_PRIORITY, b"", None, None
         return said >= known
 
-    def _is_of_a_run_of_this_life(self, entry: Ended | Began) -> bool:
+    def _is_of_a_run_of_this_life(self, entry: Ended | Began | Interrupted) -> bool:
         """Tell whether what a worker says of a run is of this life."""
         if entry.enqueued is None:
             return self.enqueued is None or entry.at >= _second(self.enqueued)

@@ -17,7 +17,7 @@ import msgspec
 
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.message import Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn
+from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn, Run
 
 
 class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
@@ -156,7 +156,23 @@ class Began(msgspec.Struct, frozen=True, tag=9, array_like=True):
     started: int
 
 
-Entry = Enqueued | Ended | Noted | Replayed | Dropped | Purged | Cancel | Pause | Moved | Began
+class Interrupted(msgspec.Struct, frozen=True, tag=10, array_like=True):
+    """A run was cut off without an outcome. The job's state and attempt do not change."""
+
+    id: str
+    queue: str
+    task: str | None
+    #: As in `Ended`.
+    enqueued: int | None
+    at: int
+    #: `host:pid`.
+    worker: str
+    attempt: int
+    started: int
+    ended: int
+
+
+Entry = Enqueued | Ended | Noted | Replayed | Dropped | Purged | Cancel | Pause | Moved | Began | Interrupted
 
 #: Begins a msgpack array of up to 15; so many of them are written together at the most, or about so many bytes.
 _FEW, _MOST_FEW, _MOST_BYTES = 0x90, 1000, 64 * 1024
@@ -234,6 +250,13 @@ def enqueued(message: Message) -> Enqueued:
         body,
         message.content_type,
         note,
+    )
+
+
+def interrupted(message: Message, run: Run, worker: str, at: int) -> Interrupted:
+    """Return the entry for a run that was cut off. The arguments are those of `ended`."""
+    return Interrupted(
+        message.id, message.queue, message.task, message.enqueued, at, worker, message.attempt, run.started, run.ended
     )
 
 

@@ -27,6 +27,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Ended,
     Enqueued,
     Entry,
+    Interrupted,
     Moved,
     Noted,
     Pause,
@@ -234,7 +235,7 @@ class Index:
         wide: dict[tuple[str, str], None] = {}
         for entry in said:
             match entry:
-                case Began() | Enqueued() | Ended() | Noted():
+                case Began() | Enqueued() | Ended() | Noted() | Interrupted():
                     words.append((entry.id, entry))
                 case Replayed():
                     words += [(job_id, entry) for job_id in entry.ids]
@@ -271,6 +272,8 @@ class Index:
                 account.add_noted(entry)  # type: ignore[arg-type]
             elif isinstance(entry, Began):
                 account.add_began(entry)
+            elif isinstance(entry, Interrupted):
+                account.add_interrupted(entry)
             elif isinstance(entry, Replayed):
                 account.add_replayed(entry.at, entry.queue)
             elif isinstance(entry, Dropped):
