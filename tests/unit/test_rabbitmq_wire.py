@@ -32,7 +32,13 @@ def test_a_message_reads_as_it_was_written() -> None:
         MESSAGE,
         content_type="application/json",
         headers={"ratio": 1.5, "big": 2**40, "yes": True, "none": None, "list": [1, ["x"]], "table": {"a": {"b": 1}}},
-        properties={"correlation_id": "c", "reply_to": "r", "content_encoding": "gzip", "app_id": "other"},
+        properties={
+            "correlation_id": "c",
+            "reply_to": "r",
+            "content_encoding": "gzip",
+            "type": "t",
+            "app_id": "other",
+        },
         priority=9,
         attempt=3,
         crashes=1,
@@ -219,7 +225,7 @@ def test_a_strangers_header_under_a_name_of_dibs_shrinks_too() -> None:
     assert headers == {"small": 1, "dibs-put": "nonce-0", "dibs-attempt": 2, "dibs-left-out": ["dibs-due"]}
 
 
-def test_headers_that_fill_a_frame_shrink_and_say_what_was_left_out() -> None:
+def test_headers_that_fill_a_frame_shrink_and_say_what_was_left_out(caplog) -> None:
     message = msgspec.structs.replace(MESSAGE, headers={"small": "s", "large": "x" * 100_000, "medium": "y" * 40_000})
 
     data = wire.encode(message, "nonce-0", wire.Burial("failed", "e" * 8192, 1, "host:1"))
@@ -227,6 +233,7 @@ def test_headers_that_fill_a_frame_shrink_and_say_what_was_left_out() -> None:
     headers = fields.decode(data)["headers"]
     assert len(data) < 128 * 1024
     assert headers["dibs-left-out"] == ["large"]
+    assert f"job={message.id!r} queue={message.queue} headers=['large']" in caplog.text
     assert (headers["small"], headers["dibs-reason"], headers["dibs-error"]) == ("s", "failed", "e" * 8192)
 
 
@@ -342,3 +349,13 @@ def a_job() -> Message:
 
 def read(data: bytes) -> wire.Received:
     return wire.decode(data, b"{}", "a", redelivered=False, make_id=lambda: "made")
+
+
+@pytest.mark.parametrize(("app_id", "kept"), [(None, "order.created"), ("shop", "order.created"), ("dibs", None)])
+def test_a_type_that_another_program_set_stays_a_property_across_retries(app_id, kept):
+    first = decoded({"type": "order.created", "app_id": app_id}).message
+
+    retried = wire.decode(wire.encode(first.after_failure("boom"), "nonce-0"), b"", "a", redelivered=False).message
+
+    assert first.properties.get("type") == retried.properties.get("type") == kept
+    assert first.task == retried.task == "order.created"

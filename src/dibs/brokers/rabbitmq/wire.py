@@ -7,6 +7,7 @@ expiration, copies to others, the broker's own marks) travels in one header, `di
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +18,8 @@ from dibs.brokers.rabbitmq import fields, plainform
 from dibs.brokers.rabbitmq.plainform import Plain
 from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, new_id
 from dibs.outcome import DeadLetter, clip_error
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 #: The most that properties and headers of a new message may take.
 HEADER_BYTES = 64 * 1024
@@ -149,7 +152,7 @@ def encode(message: Message, put: str, burial: Burial | None = None, *, reply_to
         "message_id": message.id,
         "timestamp": None if message.enqueued is None else max(0, message.enqueued // 1000),
         "type": message.task,
-        "app_id": None if message.task is None else "dibs",
+        "app_id": None if message.task is None or "type" in message.properties else "dibs",
         "reply_to": reply_to,
     }
     properties |= {name: str(message.properties[name]) for name in _CARRIED if name in message.properties}
@@ -158,7 +161,10 @@ def encode(message: Message, put: str, burial: Burial | None = None, *, reply_to
         own["dibs-original"] = original
     data = fields.encode({**properties, "headers": {**kept, **own}})
     if len(data) > _FRAME_BYTES:
-        return fields.encode({**properties, "headers": _fit(kept, own)})
+        headers = _fit(kept, own)
+        text = "Headers do not fit into one AMQP frame; the largest are dropped. job=%r queue=%s headers=%r"
+        _log.warning(text, message.id, message.queue, headers["dibs-left-out"])
+        return fields.encode({**properties, "headers": headers})
     return data
 
 
@@ -337,4 +343,6 @@ def _read_properties(properties: dict[str, Any], original: dict[str, Any]) -> di
     carried = {name: properties[name] for name in (*_CARRIED, *_ACTING) if name in properties}
     if carried.get("app_id") == "dibs":
         del carried["app_id"]
+    elif properties.get("type"):
+        carried["type"] = properties["type"]  # set by another program, so it may not be a task name
     return carried | {name: str(original[name]) for name in _ACTING if name in original}
