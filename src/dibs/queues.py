@@ -10,7 +10,7 @@ from dibs.errors import BadOption, UnknownQueue
 from dibs.message import Message
 from dibs.names import check_queue_name
 
-QueueType = Literal["quorum", "classic"]
+QueueType = Literal["quorum", "plain-quorum", "classic"]
 
 
 class Queues:
@@ -44,8 +44,8 @@ class Queues:
         Raises:
             BadName, BadOption: a value is out of bounds.
         """
-        if type not in ("quorum", "classic", None):
-            raise BadOption(f"Queue type {type!r}: must be 'quorum' or 'classic'.")
+        if type not in ("quorum", "plain-quorum", "classic", None):
+            raise BadOption(f"Queue type {type!r}: must be 'quorum', 'plain-quorum' or 'classic'.")
         check_queue_name(name)
         if type is not None:
             self._chosen[name] = type

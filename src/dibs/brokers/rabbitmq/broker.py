@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -22,8 +23,9 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.probe import PATIENCE, Probe, ask_each
 from dibs.brokers.rabbitmq.topology import LOST, Names, Topology
-from dibs.errors import LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
+from dibs.errors import BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
 from dibs.facts import Facts
 from dibs.ledger.ledger import Ledger
 from dibs.message import Message, now_ms
@@ -40,6 +42,8 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.moving.sink import RabbitSink
     from dibs.brokers.rabbitmq.moving.source import RabbitSource
     from dibs.brokers.rabbitmq.publisher import Publisher
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 
 class RabbitBroker:
@@ -62,6 +66,8 @@ class RabbitBroker:
         #: How each queue that this object was told of is to be made.
         self._types: dict[str, str] = {}
         self._known: set[str] = set()
+        #: Queues that were logged as unavailable and have not answered since.
+        self._unavailable: set[str] = set()
         self._capabilities: Capabilities | None = None
         self._pid = os.getpid()
         self._lock = threading.Lock()
@@ -89,7 +95,7 @@ class RabbitBroker:
         self._types.update((queue.name, queue.type) for queue in queues)
         publisher = self._publisher()
         publisher.link.run(
-            partial(publisher.topology.ensure, queues=names), self._timeout, f"declaring {', '.join(names)}"
+            partial(self._declare, publisher.topology, names), self._timeout, f"declaring {', '.join(names)}"
         )
         self._known.update(names)
 
@@ -119,12 +125,17 @@ class RabbitBroker:
         return consumer
 
     def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
-        """Return the queues that this object was told of, and those named. AMQP has no way to ask for others."""
+        """Return the queues that this object was told of, and those named. AMQP has no way to ask for others.
+
+        An unavailable queue is logged and left out, unless all are unavailable: then its error is raised.
+        """
         wanted = sorted(self._known.union(names, [LOST]))
+        publisher = self._publisher()
+        count = partial(self._count, publisher.topology.probe, wanted)
+        counts = publisher.link.run(count, self._timeout, "counting messages")
         paused: frozenset[str] = frozenset()
         if self._has_ledger:
-            paused = self._publisher().link.run(self._paused, self._timeout, "reading what is paused")
-        counts = self._publisher().link.run(partial(self._count, wanted), self._timeout, "counting messages")
+            paused = publisher.link.run(self._paused, self._timeout, "reading what is paused")
         return [
             QueueInfo(
                 name=queue,
@@ -135,7 +146,7 @@ class RabbitBroker:
                 consumers=consumers,
                 is_paused=queue in paused,
             )
-            for queue, (ready, consumers), (dead, _) in counts
+            for queue, (ready, consumers, dead) in counts.items()
         ]
 
     def dead(
@@ -274,7 +285,8 @@ class RabbitBroker:
             if self._open_publisher is None:
                 from dibs.brokers.rabbitmq.publisher import Publisher  # noqa: PLC0415
 
-                topology = Topology(self._names, self._types, may_declare=self._may_declare)
+                patience = min(PATIENCE, self._timeout / 2)
+                topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
                 self._open_publisher = Publisher(self._address, topology, self._streams)
             return self._open_publisher
 
@@ -347,28 +359,43 @@ class RabbitBroker:
         await self._orders.follow(connection)
         return self._orders.paused
 
+    async def _declare(self, topology: Topology, queues: Sequence[str], connection: Connection) -> None:
+        """Declare queues. One that fails is declared again when it is used, and only that use gets the error."""
+        answers = await ask_each(queues, lambda queue: topology.ensure(connection, [queue]))
+        refusals = [error for error in answers.values() if error and not isinstance(error, BrokerUnavailable)]
+        if refusals and len(refusals) == len(self._types):
+            raise refusals[0]
+        self._log_unavailable(answers)
+
     async def _count(
-        self, queues: Sequence[str], connection: Connection
-    ) -> list[tuple[str, tuple[int, int], tuple[int, int]]]:
-        counts = []
-        for queue in queues:
-            name = self._names.stored(queue)
-            ready, dead = await _depth(connection, name), await _depth(connection, name + DEAD_SUFFIX)
-            if ready is None and queue == LOST and dead is not None and dead[0]:
-                ready = 0, 0  # it has dead letters only
-            if ready is not None:
-                counts.append((queue, ready, dead or (0, 0)))
-        return counts
+        self, probe: Probe, queues: Sequence[str], connection: Connection
+    ) -> dict[str, tuple[int, int, int]]:
+        """Return the numbers of ready messages, consumers and dead letters of each queue that exists and answers."""
+        stored = {queue: self._names.stored(queue) for queue in queues if queue != LOST}
+        dead = {queue + DEAD_SUFFIX: self._names.dead(queue) for queue in queues}
+        names = stored | dead
+        answers = await ask_each(names, lambda queue: probe.depth(connection, names[queue]))
+        errors = [error for queue in stored if isinstance(error := answers[queue], Exception)]
+        if errors and len(errors) == len(stored):
+            raise errors[0]
+        # From RabbitMQ 4.3 on, counting takes a permission on the queue. Workers have none on dead-letter queues.
+        for queue in dead:
+            if isinstance(error := answers[queue], Exception) and faults.code_of(error) == faults.ACCESS_REFUSED:
+                del answers[queue]
+        self._log_unavailable(answers)
+        depths = {queue: answer for queue, answer in answers.items() if isinstance(answer, tuple)}
+        letters = {queue: depths.get(queue + DEAD_SUFFIX, (0, 0))[0] for queue in queues}
+        if letters[LOST]:
+            depths[LOST] = 0, 0  # it has dead letters only
+        return {queue: (*depths[queue], letters[queue]) for queue in queues if queue in depths}
 
-
-async def _depth(connection: Connection, name: str) -> tuple[int, int] | None:
-    """Return how many messages are ready and how many consumers there are; None: there is no such queue."""
-    channel = await Channel.open(connection)
-    declared = await channel.look(name)
-    if declared is None:
-        return None
-    await channel.close()
-    return declared.message_count, declared.consumer_count
+    def _log_unavailable(self, answers: Mapping[str, object]) -> None:
+        for queue, answer in answers.items():
+            if not isinstance(answer, Exception):
+                self._unavailable.discard(queue)
+            elif queue not in self._unavailable:
+                self._unavailable.add(queue)
+                _log.warning("A queue is unavailable. queue=%s error=%s", queue, faults.text_of(answer))
 
 
 async def _purge(connection: Connection, name: str, queue: str) -> int:

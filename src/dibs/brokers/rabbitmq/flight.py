@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq import wire
 from dibs.brokers.rabbitmq.channel import Letter
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
-from dibs.brokers.rabbitmq.topology import DELAY_STEP, LEVELS, LONGEST_DELAY, Names, steps_until
+from dibs.brokers.rabbitmq.topology import DELAY_STEP, HIGH_PRIORITY, LEVELS, LONGEST_DELAY, Names, steps_until
 from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain
 from dibs.message import Message, new_id, now_ms
 from dibs.names import DEAD_SUFFIX
@@ -43,6 +43,8 @@ class Later(NamedTuple):
     due: int
     #: How long it was to wait when it was handed over, in delay steps.
     steps: int
+    #: It waits in the delay queues for high priorities, on servers that have them.
+    is_high: bool
 
 
 class Flight:
@@ -94,15 +96,21 @@ class Flight:
         """Whether each letter is stored for good."""
         return self.states.count(State.STORED) == len(self.states)
 
-    def address(self, index: int) -> Letter:
+    def address(self, index: int, *, splits_levels: bool) -> Letter:
         """Return a letter as it is to be published now: of its delay, waiting until now has taken its part."""
         later = self._later.get(index)
         if later is not None:
             # Not above what it was at first, should the clock be set back: the levels were declared for that.
             steps = min(later.steps, steps_until(later.due))
-            exchange, key = later.names.route(later.queue, steps)
+            exchange, key = later.names.route(later.queue, steps, is_high=later.is_high and splits_levels)
             self.letters[index] = msgspec.structs.replace(self.letters[index], exchange=exchange, routing_key=key)
         return self.letters[index]
+
+    def use_normal_levels(self) -> bool:
+        """Route delayed letters of high priority like the others from now on. Return whether there were any."""
+        had_high = any(later.is_high for later in self._later.values())
+        self._later = {index: later._replace(is_high=False) for index, later in self._later.items()}
+        return had_high
 
     def unstored(self) -> list[int]:
         """Return the indexes of the letters that are not known to be stored."""
@@ -168,7 +176,8 @@ def flight_of(messages: Sequence[Message], names: Names, *, reply_to: str | None
                     f"Job {message.id} is due {steps * DELAY_STEP / 86400:.0f} days from now; RabbitMQ is used for "
                     f"delays of up to {LONGEST_DELAY / 86400:.0f}."
                 )
-            later[index] = Later(names, message.queue, message.due, steps)  # addressed when it is published
+            # It is addressed when it is published.
+            later[index] = Later(names, message.queue, message.due, steps, message.priority >= HIGH_PRIORITY)
         header = wire.encode(message, f"{nonce}-{index}", reply_to=reply_to)
         letters.append(Letter(exchange, key, header, message.body, message.id))
     return Flight(letters, nonce=nonce, queues=frozenset(addresses), later=later)

@@ -30,7 +30,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.link import Link
-from dibs.brokers.rabbitmq.topology import Topology
+from dibs.brokers.rabbitmq.topology import Topology, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
 from dibs.url import Address
 
@@ -72,6 +72,7 @@ class Publisher:
         #: Delivery tags of this channel: the next one, and the lowest that may be unanswered.
         self._next_tag = self._lowest_tag = 1
         self._window_bytes = 0
+        self._splits_levels = False
         self._chores = Chores()
         #: The largest body that the server takes, once it has said so.
         self.body_bytes: int | None = None
@@ -172,6 +173,7 @@ class Publisher:
     def on_open(self, connection: Connection) -> None:
         """Open the confirm channel of a new connection, and send what waits."""
         self.topology.forget()
+        self._splits_levels = splits_levels(connection)
         self.body_bytes = self._alarm = None
         self._stale_after = _STALE
         connection.add_on_connection_blocked_callback(lambda _, frame: self._block(str(frame.method.reason)))
@@ -239,7 +241,7 @@ class Publisher:
                 break
             else:
                 index = todo.popleft()
-                letter = flight.address(index)
+                letter = flight.address(index, splits_levels=self._splits_levels)
                 flight.states[index] = State.SENT
                 self._awaited[self._next_tag] = flight, index
                 self._next_tag += 1
@@ -289,7 +291,8 @@ class Publisher:
         if State.RETURNED in flight.states:
             text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(flight.queues))}."
             flight.trouble = BrokerError(text)
-            if not self.topology.may_declare:
+            # Delay levels that an older version of dibs declared have no queues for high priorities.
+            if not self.topology.may_declare and not flight.use_normal_levels():
                 self._fail(flight, BrokerError(f"{text} This user may not make it (declare=False)."))
                 return
             self.topology.forget(flight.queues)
@@ -321,16 +324,14 @@ class Publisher:
             channel = self._channel
             if channel is not None and not flight.is_over:
                 await self.topology.ensure(channel.connection, flight.queues, flight.levels)
-        except exceptions.AMQPError as error:
-            trouble = faults.from_channel(error, self.link.location, f"declaring {', '.join(sorted(flight.queues))}")
+        except (exceptions.AMQPError, DibsError) as error:
+            doing = f"declaring {', '.join(sorted(flight.queues))}"
+            trouble = error if isinstance(error, DibsError) else faults.from_channel(error, self.link.location, doing)
             if not isinstance(trouble, BrokerUnavailable):
                 self._fail(flight, trouble)
                 return
             flight.trouble = trouble
             await asyncio.sleep(flight.next_pause(_FIRST_PAUSE, _LONGEST_PAUSE))
-        except DibsError as error:
-            self._fail(flight, error)
-            return
         finally:
             flight.is_mended = False
         self._advance(flight)

@@ -19,7 +19,8 @@ from pika import exceptions
 from dibs.brokers.rabbitmq import faults
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.fields import SHORT_STRING_BYTES
-from dibs.errors import BadName, QueueMismatch
+from dibs.brokers.rabbitmq.probe import PATIENCE, Probe
+from dibs.errors import BadName, BrokerUnavailable, QueueMismatch
 from dibs.message import now_ms
 from dibs.names import DEAD_SUFFIX
 
@@ -39,8 +40,21 @@ _MANY_RETURNS = 2**31 - 1
 LONG_RUN = 10**12
 #: The arguments of every queue of dibs' own.
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": _MANY_RETURNS, "x-consumer-timeout": LONG_RUN}
+#: RabbitMQ 4.3 waits this long (ms; by default 60,000) before it redelivers jobs that were held through a lost node.
+#: Only work queues get it: 4.3 compares it, and older versions of dibs accept no difference in other queues.
+_DISCONNECTED = "x-consumer-disconnected-timeout"
+#: The arguments of a new work queue, by `Queue.type`. An existing queue with `QUORUM` counts as "quorum" too.
+ARGUMENTS: dict[str, dict[str, Any]] = {
+    "quorum": QUORUM | {_DISCONNECTED: 1000},
+    "plain-quorum": {"x-queue-type": "quorum"},
+    "classic": {},
+}
+#: RabbitMQ 4.0 to 4.2 keep messages of this priority and above in a separate line of a quorum queue.
+HIGH_PRIORITY = 5
 #: The queue, in name only, whose dead letters are the delayed messages that found no queue any more.
 LOST = "dibs"
+
+_NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
 
 
 class Names:
@@ -100,11 +114,20 @@ class Names:
         """Return the name of a delay level's exchange, and of its queue."""
         return f"{self._prefix}dibs.delay.{number:02}"
 
-    def route(self, queue: str, steps: int) -> tuple[str, str]:
-        """Return exchange and routing key that bring a message to `queue` after `steps` delay steps."""
+    def high_level(self, number: int) -> str:
+        """Return the name of a delay level's queue for high priorities. See `splits_levels`."""
+        return f"{self.level(number)}.high"
+
+    def route(self, queue: str, steps: int, *, is_high: bool = False) -> tuple[str, str]:
+        """Return exchange and routing key that bring a message to `queue` after `steps` delay steps.
+
+        The key has one word per level: 0 skips the level, 1 waits in its queue, 2 in its queue for high priorities.
+        """
         if not steps:
             return self.exchange, self.stored(queue)
         bits = ".".join(f"{steps:0{LEVELS}b}")
+        if is_high:
+            bits = bits.replace("1", "2")
         return self.level(steps.bit_length() - 1), f"{bits}.{self.stored(queue)}"
 
     def undelayed(self, routing_key: str) -> str:
@@ -117,19 +140,38 @@ def steps_until(due: int) -> int:
     return max(0, -((now_ms() - due) // _STEP_MS))
 
 
+def release_of(connection: Connection) -> tuple[int, ...]:
+    """Return the server's major and minor version."""
+    version = str((connection.server_properties or {}).get("version", "0"))
+    return tuple(int(part) for part in re.findall(r"\d+", version)[:2])
+
+
+def splits_levels(connection: Connection) -> bool:
+    """Tell whether high priorities need delay queues of their own.
+
+    RabbitMQ 4.0 to 4.2 expire only the message that they would deliver next, so a message of high priority that is
+    not due yet holds up all normal ones.
+    """
+    return (4, 0) <= release_of(connection) < (4, 3)
+
+
 class Topology:
     """What of it is known to exist, for one connection."""
 
-    def __init__(self, names: Names, types: Mapping[str, str], *, may_declare: bool) -> None:
+    def __init__(
+        self, names: Names, types: Mapping[str, str], *, may_declare: bool, patience: float = PATIENCE
+    ) -> None:
         """Begin knowing nothing.
 
         Args:
             names: of the namespace.
             types: how each queue is to be made, where that was said; may grow.
             may_declare: False: take everything for granted.
+            patience: seconds after which a silent queue counts as unavailable.
         """
         self.names = names
         self.may_declare = may_declare
+        self.probe = Probe(patience)
         #: Queues in a form of others, in which the server's limit on running times holds.
         self.foreign: set[str] = set()
         self._types = types
@@ -161,6 +203,7 @@ class Topology:
 
         Raises:
             AMQPError: the server refused it, or the connection was lost.
+            BrokerUnavailable: a queue is down, silent, or exclusive to another connection.
             QueueMismatch: a queue exists in a form that can't be used.
         """
         if not self.may_declare:
@@ -184,8 +227,6 @@ class Topology:
         raw = channel.raw
         await channel.call(raw.exchange_declare, exchange=names.exchange, durable=True)
         await channel.call(raw.exchange_declare, exchange=names.lost, exchange_type="fanout", durable=True)
-        await channel.call(raw.queue_declare, queue=names.lost_queue, durable=True, arguments=QUORUM)
-        await channel.call(raw.queue_bind, queue=names.lost_queue, exchange=names.lost, routing_key="")
         await channel.call(
             raw.exchange_declare,
             exchange=names.due,
@@ -193,6 +234,12 @@ class Topology:
             durable=True,
             arguments={"alternate-exchange": names.lost},
         )
+        try:
+            await self._declare_or_adopt(connection, names.lost_queue, QUORUM)
+        except (BrokerUnavailable, QueueMismatch) as error:
+            _log.warning(_NO_DEAD_LETTERS, error)
+        else:
+            await channel.call(raw.queue_bind, queue=names.lost_queue, exchange=names.lost, routing_key="")
         await channel.close()
         self._has_exchanges = True
 
@@ -208,9 +255,9 @@ class Topology:
         """
         is_dead = queue.endswith(DEAD_SUFFIX)
         stored = self.names.dead(queue.removesuffix(DEAD_SUFFIX)) if is_dead else self.names.stored(queue)
-        arguments = {} if self._types.get(queue) == "classic" else QUORUM
-        is_ours = await self._declare_or_adopt(connection, stored, arguments)
-        if not is_dead and not (is_ours and arguments):
+        kind = self._types.get(queue, "quorum")
+        is_ours = await self._declare_or_adopt(connection, stored, QUORUM if is_dead else ARGUMENTS[kind])
+        if not is_dead and not (is_ours and kind == "quorum"):
             self.foreign.add(queue)
         await self._ensure_exchanges(connection)
         channel = await Channel.open(connection)
@@ -227,6 +274,8 @@ class Topology:
         """Declare a queue of dead letters. Who may not can still do all else: a dead letter says so when it comes."""
         try:
             await self._ensure_queue(connection, queue)
+        except (BrokerUnavailable, QueueMismatch) as error:
+            _log.warning(_NO_DEAD_LETTERS, error)
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code != faults.ACCESS_REFUSED:
                 raise
@@ -234,12 +283,13 @@ class Topology:
 
     async def _declare_or_adopt(self, connection: Connection, name: str, arguments: dict[str, Any]) -> bool:
         """Declare a queue. Where one of that name exists in another form, it stays as it is: returns False."""
-        channel = await Channel.open(connection)
         try:
-            await channel.call(channel.raw.queue_declare, queue=name, durable=True, arguments=arguments)
+            await self.probe.declare(connection, name, arguments)
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code != faults.PRECONDITION_FAILED:
                 raise
+            if _DISCONNECTED in arguments and _DISCONNECTED in error.reply_text:
+                return await self._declare_or_adopt(connection, name, QUORUM)
             if re.search(r"current is (the value )?'stream'", error.reply_text):
                 raise QueueMismatch(f"Queue {name!r} is a stream, which jobs can't be taken from.") from error
             _log.warning(
@@ -248,7 +298,6 @@ class Topology:
                 error.reply_text,
             )
             return False
-        await channel.close()
         return True
 
     async def _declare_levels(self, connection: Connection, levels: int) -> None:
@@ -269,8 +318,12 @@ class Topology:
         arguments = level_arguments(self.names, number)
         skipped = "*." * (LEVELS - 1 - number)
         await channel.call(raw.exchange_declare, exchange=name, exchange_type="topic", durable=True)
-        await channel.call(raw.queue_declare, queue=name, durable=True, arguments=arguments)
-        await channel.call(raw.queue_bind, queue=name, exchange=name, routing_key=f"{skipped}1.#")
+        queues = {"1": name}
+        if splits_levels(channel.connection):
+            queues["2"] = self.names.high_level(number)
+        for word, queue in queues.items():
+            await channel.call(raw.queue_declare, queue=queue, durable=True, arguments=arguments)
+            await channel.call(raw.queue_bind, queue=queue, exchange=name, routing_key=f"{skipped}{word}.#")
         await channel.call(raw.exchange_bind, destination=below, source=name, routing_key=f"{skipped}0.#")
 
 

@@ -127,7 +127,8 @@ class RabbitSource:
                     yield from self._take(self._names.stored(queue), [queue])
             case "delayed":
                 names = [self._names.level(number) for number in range(LEVELS)]
-                levels = self._run(partial(_existing, names=names))
+                high = [self._names.high_level(number) for number in range(LEVELS)]
+                levels = self._run(partial(_existing, names=names)) + self._run(partial(_existing, names=high))
                 for level in reversed(levels):  # what leaves a level meanwhile goes to a shorter one
                     yield from self._take(level, queues, is_level=True)
             case "dead":
