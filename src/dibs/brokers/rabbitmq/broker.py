@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 import msgspec
 from pika import exceptions
 
-from dibs import settings
+from dibs import limits, settings
 from dibs.broker import CancelAnswer, Capabilities, Queue, QueueInfo, State
-from dibs.brokers.rabbitmq import capabilities, faults, wire
+from dibs.brokers.rabbitmq import capabilities, faults
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.flight import Flight, enqueued_by, flight_of
 from dibs.brokers.rabbitmq.ledger import entries
@@ -25,6 +25,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, 
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.probe import PATIENCE, Probe, ask_each
 from dibs.brokers.rabbitmq.topology import LOST, Names, Topology
+from dibs.closing import close_with
 from dibs.errors import BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
 from dibs.facts import Facts
 from dibs.ledger.ledger import Ledger
@@ -103,6 +104,9 @@ class RabbitBroker:
         """Hand messages over. See `Broker.send`."""
         if not messages:
             return
+        for message in messages:
+            if message.headers:
+                limits.check_headers(message)
         publisher = self._publisher()
         flight = flight_of(messages, self._names, reply_to=self.reply_queue)
         self._known |= flight.queues
@@ -282,12 +286,13 @@ class RabbitBroker:
     def _publisher(self) -> Publisher:
         """Return this process's publisher, made at its first use."""
         with self._own_lock():
-            if self._open_publisher is None:
+            if self._open_publisher is None or not self._open_publisher.link.is_alive:
                 from dibs.brokers.rabbitmq.publisher import Publisher  # noqa: PLC0415
 
                 patience = min(PATIENCE, self._timeout / 2)
                 topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
                 self._open_publisher = Publisher(self._address, topology, self._streams)
+                close_with(self, self._open_publisher)
             return self._open_publisher
 
     def _own_lock(self) -> threading.Lock:
@@ -331,12 +336,6 @@ class RabbitBroker:
 
     def _check_sizes(self, flight: Flight, publisher: Publisher) -> None:
         """Refuse what the server would answer by closing the channel, or the connection, of everybody."""
-        for letter in flight.letters:
-            if len(letter.header) > wire.HEADER_BYTES:
-                raise MessageTooLarge(
-                    f"Message {letter.id} has {len(letter.header)} bytes of headers and properties; "
-                    f"at most {wire.HEADER_BYTES} fit. Put large values into the body."
-                )
         largest = max(flight.letters, key=lambda letter: len(letter.body))
         limit = publisher.body_bytes or capabilities.BODY_BYTES
         if len(largest.body) > limit:

@@ -7,7 +7,6 @@ connection left open: all of it goes on on the I/O thread, until the caller give
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import functools
 import re
@@ -31,6 +30,7 @@ from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.topology import Topology, splits_levels
+from dibs.closing import close_at_exit
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
 from dibs.url import Address
 
@@ -78,7 +78,7 @@ class Publisher:
         self.body_bytes: int | None = None
         self.link = Link(address, "publisher", self)
         self._inbox = Inbox(self.link.waker(self._take_in))
-        atexit.register(self.close)  # before the link's own, which would not wait for the ledger
+        close_at_exit(self)  # before the link's own, which would not wait for the ledger
 
     def hand_over(self, flight: Flight, timeout: float) -> None:
         """Publish a flight, and wait until all of it is stored.
@@ -91,11 +91,11 @@ class Publisher:
         has_landed = False
         try:
             self._inbox.put(flight, landed.release)
-            has_landed = landed.acquire(timeout=timeout)
+            has_landed = self.link.block(landed.acquire, timeout)
         finally:
             if not has_landed:  # the time is up, or something like Ctrl-C has ended the wait
                 self.link.post(self._recall, flight, recalled := threading.Event())
-                recalled.wait(_RECALL_TIMEOUT)
+                self.link.block(recalled.wait, _RECALL_TIMEOUT)
         if not flight.is_stored:
             raise flight.failure(self.link.location, timeout, self.link.trouble or self._alarm)
 
@@ -125,11 +125,10 @@ class Publisher:
             is_told = threading.Event()
             with contextlib.suppress(DibsError):  # closed before
                 self.link.post(self.journal.call_when_told, is_told.set)
-                is_told.wait(_JOURNAL_TIMEOUT)
+                self.link.block(is_told.wait, _JOURNAL_TIMEOUT)
 
     def close(self) -> None:
         """Close the connection, when the ledger has what it is to have. Who still waits for a confirm is told."""
-        atexit.unregister(self.close)
         self.tell_ledger()
         self.link.close()
         closed = BrokerUnavailable(f"The connection to {self.link.location} was closed meanwhile.")

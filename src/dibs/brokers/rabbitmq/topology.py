@@ -174,6 +174,8 @@ class Topology:
         self.probe = Probe(patience)
         #: Queues in a form of others, in which the server's limit on running times holds.
         self.foreign: set[str] = set()
+        #: Queues whose declare without arguments succeeded.
+        self.classic: set[str] = set()
         self._types = types
         #: Queues, and dead letters of queues under their own names.
         self._queues: set[str] = set()
@@ -259,6 +261,10 @@ class Topology:
         is_ours = await self._declare_or_adopt(connection, stored, QUORUM if is_dead else ARGUMENTS[kind])
         if not is_dead and not (is_ours and kind == "quorum"):
             self.foreign.add(queue)
+        if is_ours and kind == "classic":
+            self.classic.add(queue)
+        else:
+            self.classic.discard(queue)
         await self._ensure_exchanges(connection)
         channel = await Channel.open(connection)
         bind = functools.partial(channel.call, channel.raw.queue_bind, queue=stored)
