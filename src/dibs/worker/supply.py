@@ -14,7 +14,7 @@ from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.message import Delivery
-from dibs.outcome import Done, Outcome, Released, RetryIn
+from dibs.outcome import Done, Outcome, Released, RetryIn, Run
 from dibs.readable import is_readable
 from dibs.worker.consuming import consume
 from dibs.worker.crashes import OF_ANY_CAUSE, OF_DEATHS
@@ -44,6 +44,7 @@ class Supply:
         #: Whether the selector tells of news of it.
         self._is_heard = False
         self._outcomes: list[tuple[Delivery, Outcome]] = []
+        self._interrupted: list[tuple[Delivery, Note]] = []
         #: How many jobs ended so, by the kind of the outcome. A retry without a run is none.
         self.ended: Counter[type[Outcome]] = Counter()
         #: Counts what was recorded; None: nobody asks.
@@ -109,17 +110,25 @@ class Supply:
         if not isinstance(outcome, RetryIn) or outcome.run is not None:
             self.ended[type(outcome)] += 1
 
+    def interrupt(self, delivery: Delivery, run: Run) -> None:
+        """Note a run that was cut off without an outcome, for the job's history."""
+        self._interrupted.append((delivery, Note(interrupted=run)))
+
     def release(self, deliveries: Iterable[Delivery]) -> None:
         """Note that these go back, at no cost."""
         self._outcomes += [(delivery, Released()) for delivery in deliveries]
 
     def record(self) -> None:
         """Settle what has ended; what the broker refuses now is tried again, and nothing is received before."""
-        if self._consumer is None or not self._outcomes or self.pause.is_on:
+        if self._consumer is None or not (self._outcomes or self._interrupted) or self.pause.is_on:
             return
         outcomes, self._outcomes = self._outcomes, []
         try:
-            self._consumer.settle(outcomes)
+            if self._interrupted:
+                self._consumer.note(self._interrupted)
+                self._interrupted = []
+            if outcomes:
+                self._consumer.settle(outcomes)
         except ReceiptLost as error:
             log.warning("jobs ended that were no longer this worker's; they run again jobs=%s", ids(error.deliveries))
             if self.tally is not None:
