@@ -138,6 +138,15 @@ class DeadLetter(msgspec.Struct, frozen=True, kw_only=True):
     worker: str | None = None
 
 
+#: A dead letter's task, reason, error and time of death. A plain tuple, because a summary reads very many.
+Cause = tuple[str | None, str, str, int | None]
+
+
+def cause_of(letter: DeadLetter) -> Cause:
+    """Return the fields of a letter that a summary needs."""
+    return letter.message.task, letter.reason, letter.error, letter.died
+
+
 def clip_error(text: str) -> str:
     """Return `text` cut to ERROR_BYTES, its middle left out: the head says where, the tail says what."""
     data = text.encode("utf-8", "replace")

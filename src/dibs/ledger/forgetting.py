@@ -36,15 +36,13 @@ def prune(connection: sqlite3.Connection, now: int, limit: int) -> int:
 
 def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
     """Forget all that there is beside the rows of these jobs, which are gone."""
-    forget_lives(connection, ids)
+    if connection.execute(_HAS_LIVES).fetchone() == (1,):
+        connection.execute(_FORGET_RUNS, (json.dumps(list(ids)),))
+        forget_notes(connection, ids)
     if connection.execute(_HAS_BODIES).fetchone() == (1,):
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
 
 
-def forget_lives(connection: sqlite3.Connection, ids: Collection[str]) -> None:
-    """Forget the runs, progress and log of these jobs."""
-    if connection.execute(_HAS_LIVES).fetchone() == (0,):
-        return  # as where no job fails and none says anything of itself: one look for all of them
-    named = json.dumps(list(ids))
-    connection.execute(_FORGET_RUNS, (named,))
-    connection.execute(_FORGET_NOTES, (named,))
+def forget_notes(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+    """Delete the progress and log of these jobs."""
+    connection.execute(_FORGET_NOTES, (json.dumps(list(ids)),))

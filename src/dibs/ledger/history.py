@@ -77,11 +77,13 @@ _DEAD_LAST = """
 SELECT id, task, queue, attempt, ifnull(ended, 0), worker, 'dead', reason, ifnull(death_error, error), private
 FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
 """
-# Newest first by the row's number. Those whose job is over meanwhile are left out.
+# Newest first by the row's number. Those whose job is over or was replayed meanwhile are left out.
 _FAILED_LAST = """
 SELECT job, task, queue, past.attempt, ifnull(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
-WHERE state < 3 AND queue BETWEEN :low AND :high
+WHERE state < 3 AND queue BETWEEN :low AND :high AND outcome IN ('retry', 'lost') AND NOT EXISTS (
+    SELECT 1 FROM dibs_runs AS later
+    WHERE later.job = past.job AND later.outcome = 'dead' AND later.ended >= past.ended)
 """
 _OUTCOMES = {3: "dead", 4: "done", 5: "cancelled"}
 

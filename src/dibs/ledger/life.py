@@ -6,6 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from dibs.outcome import Run
+
 #: Where a job is in its life.
 Status = Literal["delayed", "ready", "running", "done", "dead", "cancelled"]
 #: All of them, in the order of a job's life.
@@ -40,6 +42,8 @@ class Note(msgspec.Struct, frozen=True):
     progress: Progress | None = None
     #: Its last lines of log, all that are to be kept; None: nothing new.
     log: list[str] | None = None
+    #: A run that was cut off and has no outcome. It is added to the job's history and costs no attempt.
+    interrupted: Run | None = None
 
 
 class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,7 +54,8 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     ended: int | None
     #: `host:pid` of the worker.
     worker: str | None
-    #: "done", "retry", "dead" or "cancelled"; "lost": its worker died with it.
+    #: "done", "retry", "dead" or "cancelled"; "lost": its worker died with it; "interrupted": its worker
+    #: stopped, or its executor died with several jobs.
     outcome: str
     #: Text with traceback, where it failed.
     error: str | None = None
@@ -97,7 +102,7 @@ class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
     note: str | None = None
     #: When somebody asked for it to be cancelled, which is yet to be done.
     cancel_asked: int | None = None
-    #: Runs that are over, oldest first.
+    #: Runs that are over, oldest first, including those before a replay.
     runs: list[RunInfo] = []
     #: The lines that it logged last.
     log: list[str] = []

@@ -44,7 +44,7 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
     ended: int
     #: `host:pid` of the worker.
     worker: str | None
-    #: "done", "retry", "dead" or "cancelled"; "lost": its worker died with it, and another one took the job over.
+    #: See `RunInfo.outcome`.
     outcome: str
 
 

@@ -16,7 +16,7 @@ from dibs.brokers.memory.store import Store
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.facts import Facts
 from dibs.message import Message, now_ms
-from dibs.outcome import DeadLetter
+from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.selection import EVERY, Selection
 
 _CAPABILITIES = Capabilities(
@@ -119,6 +119,10 @@ class MemoryBroker:
         ids = [letter.message.id for letter in letters]
         first = ids.index(after) + 1 if after in ids else 0
         yield from filter(selection.fits, letters[first:])
+
+    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
+        """Yield the cause of each dead letter. See `Broker.dead_causes`."""
+        yield from map(cause_of, self.each_dead(queue, selection))
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
         """Put dead letters back into `queue`. See `Broker.replay`."""

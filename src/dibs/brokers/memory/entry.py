@@ -19,7 +19,7 @@ from dibs.ledger.life import (
 )
 from dibs.ledger.statistics import PastRun
 from dibs.message import Delivery, Message, now_ms
-from dibs.outcome import Cancelled, Dead, DeadLetter, Done, Outcome, Released, RetryIn
+from dibs.outcome import Cancelled, Dead, DeadLetter, Done, Outcome, Released, RetryIn, Run
 
 
 class Entry:
@@ -82,6 +82,9 @@ class Entry:
         """Take down what it says of itself."""
         self._progress = note.progress or self._progress
         self._log = self._log if note.log is None else note.log
+        if note.interrupted is not None:
+            self._keep_run(note.interrupted, "interrupted", None)
+            self.started = note.interrupted.ended
 
     def record(self, outcome: Outcome, seq: int) -> None:
         """Take down what came of a run; `seq` is the end of the line."""
@@ -117,7 +120,7 @@ class Entry:
         self._end("cancelled")
 
     def replay(self, seq: int) -> None:
-        """Begin anew, at the end of the line, as if it had just been handed over."""
+        """Begin anew, at the end of the line, and keep the earlier runs."""
         self.message = msgspec.structs.replace(
             self.message,
             attempt=1,
@@ -130,7 +133,7 @@ class Entry:
         )
         self.status, self.dead, self.seq, self.returns = "ready", None, seq, 0
         self.started = self.ended = self.worker = self._error = self._progress = None
-        self._runs, self._log = [], []
+        self._log = []
 
     def is_newer(self, since: int) -> bool:
         """Tell whether it was handed over, begun or ended at that time or later."""
@@ -218,10 +221,12 @@ class Entry:
                 return
         if outcome.run is None:
             return
-        is_private = self.message.is_private
         run = outcome.run
         self.started, self.ended = run.started, run.ended if kind != "retry" else None
         self._log = run.log or self._log
+        self._keep_run(run, kind, error)
+
+    def _keep_run(self, run: Run, kind: str, error: str | None) -> None:
         self._runs.append(
             RunInfo(
                 attempt=self.message.attempt,
@@ -229,6 +234,6 @@ class Entry:
                 ended=run.ended,
                 worker=self.worker,
                 outcome=kind,
-                error=None if is_private else error,
+                error=None if self.message.is_private else error,
             )
         )

@@ -95,7 +95,7 @@ class MemoryLedger:
         with self._store.open() as store:
             found = [run for entry in store.every() for run in entry.past_runs() if run.ended >= since]
         found.sort(key=_latest)
-        failed = [run for run in found if run.outcome in {"retry", "dead", "lost"}]
+        failed = [run for run in found if run.outcome in {"retry", "dead", "interrupted"}]
         others = [run for run in found if run.outcome in {"done", "cancelled"}]
         whole_since = others[limit - 1].ended if len(others) > limit else since
         return PastRuns(sorted(failed[:limit] + others[:limit], key=_latest), whole_since)
@@ -124,9 +124,9 @@ def _failure(info: JobInfo) -> Failure | None:
     )
     if info.status == "dead":
         return died
-    if not info.runs or info.status in {"done", "cancelled"}:
+    last = next((run for run in reversed(info.runs) if run.outcome != "interrupted"), None)
+    if last is None or last.outcome == "dead" or info.status in {"done", "cancelled"}:
         return None
-    last = info.runs[-1]
     return msgspec.structs.replace(
         died, attempt=last.attempt, at=last.ended or 0, worker=last.worker, outcome=last.outcome
     )

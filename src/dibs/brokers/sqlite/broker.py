@@ -24,7 +24,7 @@ from dibs.errors import MessageTooLarge, UnknownQueue
 from dibs.facts import Facts
 from dibs.ledger.tables import SCHEMA_VERSION
 from dibs.message import Message, now_ms
-from dibs.outcome import DeadLetter
+from dibs.outcome import Cause, DeadLetter
 from dibs.selection import EVERY, Selection
 from dibs.url import Address
 
@@ -145,6 +145,10 @@ class SqliteBroker:
     ) -> Generator[DeadLetter]:
         """Yield dead letters of `queue`, oldest first."""
         yield from self._dead_letters(queue).each(selection, after=after)
+
+    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
+        """Yield the cause of each dead letter. See `Broker.dead_causes`."""
+        yield from self._dead_letters(queue).causes(selection)
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
         """Put dead letters back into `queue`: same id, attempt 1."""

@@ -84,6 +84,12 @@ _DROP_BODY = "DELETE FROM dibs_bodies WHERE job = ?"
 _ADD_RUN = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VALUES (?, ?, ?, ?, ?, 'retry', ?)
 """
+_ADD_INTERRUPTED = """
+INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
+SELECT id, attempt, ?, ?, ?, 'interrupted' FROM dibs_jobs WHERE seq = ? AND receipt = ?
+"""
+# A job that stays with its worker starts again. If that run is lost, it must not overlap the interrupted one.
+_RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
 _LOG = """
 INSERT INTO dibs_notes (job, log) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET log = excluded.log
 """
@@ -172,7 +178,7 @@ def settle(connection: sqlite3.Connection, outcomes: Settled, *, prefix: str, wo
     return Recorded(lost, records.begun)
 
 
-def note(connection: sqlite3.Connection, notes: Sequence[tuple[Delivery, Note]]) -> None:
+def note(connection: sqlite3.Connection, notes: Sequence[tuple[Delivery, Note]], *, worker: str) -> None:
     """Keep what these jobs say of themselves, as far as they are held."""
     connection.executemany(
         _NOTE,
@@ -184,8 +190,13 @@ def note(connection: sqlite3.Connection, notes: Sequence[tuple[Delivery, Note]])
                 *each.receipt,
             )
             for each, said in notes
+            if said.progress is not None or said.log is not None
         ],
     )
+    for each, said in notes:
+        if (run := said.interrupted) is not None:
+            connection.execute(_ADD_INTERRUPTED, (run.started, run.ended, worker, *each.receipt))
+            connection.execute(_RESTART, (run.ended, *each.receipt))
 
 
 class _Records:

@@ -171,7 +171,7 @@ class SqliteConsumer:
         mine = [(delivery, note) for delivery, note in notes if self._made(delivery)]
         if mine:
             with self._store.write(self._connection, size=len(mine) * 512):
-                claims.note(self._connection, mine)
+                claims.note(self._connection, mine, worker=self._membership.name)
 
     def show(self, snapshot: Snapshot) -> None:
         """Have others see how this worker is: in a file beside the database."""

@@ -10,11 +10,12 @@ import json
 import sqlite3
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager
+from typing import Any
 
 from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.store import Store
 from dibs.ledger import forgetting, tables
-from dibs.outcome import DeadLetter
+from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.selection import Selection
 
 #: Rows looked at per read, and changed per transaction.
@@ -25,6 +26,12 @@ _END = 2**63 - 1
 # Served by dibs_dead, in its order; task and reason are read from the rows. All have the same first parameters.
 _WINDOW = """
 SELECT ended, seq, id, (?2 IS NULL OR task IS ?2) AND (?3 IS NULL OR reason IS ?3)
+FROM dibs_jobs
+WHERE state = 3 AND queue = ?1 AND (ended, seq) > (?5, ?6) AND ended < ?4 AND seq <= ?7 ORDER BY ended, seq LIMIT ?8
+"""
+_CAUSES = """
+SELECT ended, seq, task, ifnull(reason, ''), ifnull(death_error, ''),
+       (?2 IS NULL OR task IS ?2) AND (?3 IS NULL OR reason IS ?3)
 FROM dibs_jobs
 WHERE state = 3 AND queue = ?1 AND (ended, seq) > (?5, ?6) AND ended < ?4 AND seq <= ?7 ORDER BY ended, seq LIMIT ?8
 """
@@ -43,6 +50,12 @@ SELECT id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_
        content_type, headers, properties, error, {tables.BODY}, reason, death_error, ended, worker
 FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3
 """  # noqa: S608 -- of constants
+# The last run is stored in the job's row, which a replay resets.
+_KEEP_RUN = """
+INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
+SELECT id, attempt, started, ended, worker, 'dead', iif(private, NULL, ifnull(death_error, error))
+FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3 AND started IS NOT NULL
+"""
 # Moves the row to the end of the line. It waits from now on, not since it was handed over.
 _REPLAY = """
 UPDATE dibs_jobs SET seq = (SELECT max(seq) + 1 FROM dibs_jobs), state = 0, expires = NULL, returns = 0,
@@ -89,23 +102,29 @@ class DeadLetters:
                 if row is not None:  # else it was replayed or dropped just now
                     yield rows.to_letter(row, self._name)
 
+    def causes(self, selection: Selection) -> Generator[Cause]:
+        """Yield the causes of the selected letters, oldest first."""
+        if selection.ids is not None:
+            yield from map(cause_of, self.each(selection, after=None))
+            return
+        for found in self._windows(_CAUSES, *self._bounds(selection, (-1, -1))):
+            for died, _, task, reason, error, fits in found:
+                if fits:
+                    yield task, reason, error, tables.read_time(died)
+
     def replay(self, selection: Selection) -> int:
         """Put those that are meant to the end of the line; returns how many."""
-        return self._change(_REPLAY, forgetting.forget_lives, selection)
+        return self._change(_replay, selection)
 
     def drop(self, selection: Selection) -> int:
         """Delete those that are meant; returns how many."""
-        return self._change(_DROP, forgetting.forget, selection)
+        return self._change(_drop, selection)
 
-    def _change(
-        self, statement: str, forget: Callable[[sqlite3.Connection, list[str]], None], selection: Selection
-    ) -> int:
+    def _change(self, change: Callable[[sqlite3.Connection, list[_Place]], int], selection: Selection) -> int:
         count = 0
         for places in self._places(selection, (-1, -1)):
             with self._lend() as connection, self._store.write(connection, size=BATCH * 512):
-                changed = [place[1] for place in places if connection.execute(statement, place).rowcount]
-                forget(connection, changed)
-            count += len(changed)
+                count += change(connection, places)
         return count
 
     def _places(self, selection: Selection, start: tuple[int, int]) -> Iterator[list[_Place]]:
@@ -113,19 +132,28 @@ class DeadLetters:
 
         Those that die meanwhile, again perhaps, are behind the last row that there is now, and not among them.
         """
-        fixed = (self._queue, selection.task, selection.reason, _bounded(selection.died_before, _END))
-        start = max(start, (_bounded(selection.died_since, 0) - 1, _END))
+        fixed, start = self._bounds(selection, start)
         if selection.ids is not None:
             named = self._named(fixed, start, list(selection.ids))
             yield from (named[first : first + BATCH] for first in range(0, len(named), BATCH))
             return
+        for found in self._windows(_WINDOW, fixed, start):
+            if places := [(seq, job_id) for _, seq, job_id, fits in found if fits]:
+                yield places
+
+    def _bounds(self, selection: Selection, start: tuple[int, int]) -> tuple[tuple[object, ...], tuple[int, int]]:
+        """Return the first parameters of each query, and the position after which it starts."""
+        fixed = (self._queue, selection.task, selection.reason, _bounded(selection.died_before, _END))
+        return fixed, max(start, (_bounded(selection.died_since, 0) - 1, _END))
+
+    def _windows(self, query: str, fixed: tuple[object, ...], start: tuple[int, int]) -> Iterator[list[Any]]:
+        """Yield the rows of a query in batches, and hold no connection in between."""
         with self._lend() as connection, self._store.read():
             (last,) = connection.execute(_LAST).fetchone()
         while True:
             with self._lend() as connection, self._store.read():
-                found = connection.execute(_WINDOW, (*fixed, *start, last, BATCH)).fetchall()
-            if places := [(seq, job_id) for _, seq, job_id, fits in found if fits]:
-                yield places
+                found = connection.execute(query, (*fixed, *start, last, BATCH)).fetchall()
+            yield found
             if len(found) < BATCH:
                 return
             start = found[-1][:2]
@@ -137,6 +165,19 @@ class DeadLetters:
             with self._lend() as connection, self._store.read():
                 found += connection.execute(_NAMED, (*fixed, *start, part)).fetchall()
         return [(seq, job_id) for _, seq, job_id, fits in sorted(found) if fits]
+
+
+def _replay(connection: sqlite3.Connection, places: list[_Place]) -> int:
+    connection.executemany(_KEEP_RUN, places)
+    ids = [place[1] for place in places if connection.execute(_REPLAY, place).rowcount]
+    forgetting.forget_notes(connection, ids)
+    return len(ids)
+
+
+def _drop(connection: sqlite3.Connection, places: list[_Place]) -> int:
+    ids = [place[1] for place in places if connection.execute(_DROP, place).rowcount]
+    forgetting.forget(connection, ids)
+    return len(ids)
 
 
 def _bounded(time: int | None, default: int) -> int:
