@@ -36,11 +36,17 @@ def prune(connection: sqlite3.Connection, now: int, limit: int) -> int:
 
 def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
     """Forget all that there is beside the rows of these jobs, which are gone."""
-    if connection.execute(_HAS_LIVES).fetchone() == (1,):
-        connection.execute(_FORGET_RUNS, (json.dumps(list(ids)),))
-        forget_notes(connection, ids)
+    forget_lives(connection, ids)
     if connection.execute(_HAS_BODIES).fetchone() == (1,):
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
+
+
+def forget_lives(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+    """Forget the runs, progress and log of these jobs."""
+    if connection.execute(_HAS_LIVES).fetchone() == (0,):
+        return  # as where no job fails and none says anything of itself: one look for all of them
+    connection.execute(_FORGET_RUNS, (json.dumps(list(ids)),))
+    forget_notes(connection, ids)
 
 
 def forget_notes(connection: sqlite3.Connection, ids: Collection[str]) -> None:

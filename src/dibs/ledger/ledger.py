@@ -51,6 +51,10 @@ class Ledger(Protocol):
         """Return the names of the queues that it has heard of."""
         ...
 
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks that have recorded jobs."""
+        ...
+
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. Takes some seconds at the most.
 

@@ -77,6 +77,8 @@ _PLACES = (
     "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
 )
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
+# Reads the whole table.
+_TASKS = "SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL AND +queue BETWEEN ? AND ?"
 _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index.
 _BACKLOG = (
@@ -138,6 +140,7 @@ def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo
                 error=found.error if values[1] == _DEAD else None,
             )
         )
+    runs.sort(key=lambda run: run.started or 0)  # RabbitMQ's index stores them in any order
     asked = connection.execute(_CANCEL_ASKED, (id,)).fetchone() if values[1] == _RUNNING else None
     return msgspec.structs.replace(found, runs=runs, cancel_asked=asked and read_time(asked[0]))
 
@@ -203,6 +206,11 @@ def queues(connection: sqlite3.Connection, *, prefix: str = "") -> frozenset[str
     """Return the names of the queues that there were. `prefix`: the namespace with its dot, or ""."""
     rows = connection.execute(_QUEUES, (prefix, prefix + _LAST_CHARACTER)).fetchall()
     return frozenset(name.removeprefix(prefix) for (name,) in rows)
+
+
+def tasks(connection: sqlite3.Connection, *, prefix: str = "") -> frozenset[str]:
+    """Return the names of the tasks that have recorded jobs. `prefix`: the namespace with its dot, or ""."""
+    return frozenset(task for (task,) in connection.execute(_TASKS, (prefix, prefix + _LAST_CHARACTER)))
 
 
 def backlog(connection: sqlite3.Connection, *, prefix: str = "", budget: float = 3.0) -> Backlog:

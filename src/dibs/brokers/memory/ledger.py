@@ -56,6 +56,11 @@ class MemoryLedger:
         with self._store.open() as store:
             return frozenset(store.queues)
 
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks that have recorded jobs."""
+        with self._store.open() as store:
+            return frozenset(entry.message.task for entry in store.every() if entry.message.task is not None)
+
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task."""
         with self._store.open() as store:

@@ -68,6 +68,11 @@ class SqliteLedger:
         with self._one_moment() as connection:
             return tables.queues(connection, prefix=self._prefix)
 
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks that have recorded jobs."""
+        with self._one_moment() as connection:
+            return tables.tasks(connection, prefix=self._prefix)
+
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
         with self._one_moment() as connection:

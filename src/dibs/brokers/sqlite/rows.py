@@ -12,8 +12,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
+from dibs.codec import ENCODER
 from dibs.ledger.life import BODY_BYTES
 from dibs.ledger.tables import LAST_MS, read_time
+from dibs.limits import HEADER_DEPTH
 from dibs.message import Message
 from dibs.outcome import DeadLetter
 
@@ -52,8 +54,6 @@ VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 #: Takes what `bodies` returns. What stands there already is the same job's: it comes again.
 INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 
-#: Headers may be nested so deep: what was read is written again, from wherever the stack stands then.
-_DEEPEST = 64
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _PACKER = msgspec.msgpack.Encoder()
 
@@ -152,7 +152,7 @@ def to_row(message: Message, queue: str, *, state: int, due: int | None) -> Row:
         message.is_private,
         message.task,
         message.content_type,
-        msgspec.json.encode(message.headers).decode() if message.headers else None,
+        ENCODER.encode(message.headers).decode() if message.headers else None,
         msgspec.json.encode(message.properties).decode() if message.properties else None,
         message.error,
         message.body if len(message.body) <= BODY_BYTES else b"",
@@ -230,7 +230,7 @@ def _read_object(text: str) -> dict[str, Any]:
 def _is_deep(value: Any) -> bool:
     """Tell whether values lie in values more often than all that pass them on can follow."""
     level = [value]
-    for _ in range(_DEEPEST):
+    for _ in range(HEADER_DEPTH + 2):  # the table of headers and the leaves are levels too
         level = [
             inner
             for outer in level
