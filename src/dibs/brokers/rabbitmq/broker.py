@@ -31,7 +31,7 @@ from dibs.facts import Facts
 from dibs.ledger.ledger import Ledger
 from dibs.message import Message, now_ms
 from dibs.names import DEAD_SUFFIX
-from dibs.outcome import DeadLetter
+from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.selection import EVERY, Selection
 from dibs.url import Address
 
@@ -71,7 +71,7 @@ class RabbitBroker:
         self._unavailable: set[str] = set()
         self._capabilities: Capabilities | None = None
         self._pid = os.getpid()
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._open_publisher: Publisher | None = None
         self._inherited: Publisher | None = None
         self._consumers: list[RabbitConsumer] = []
@@ -165,6 +165,11 @@ class RabbitBroker:
     ) -> Generator[DeadLetter]:
         """Yield dead letters of `queue`, oldest first. See `Broker.each_dead`."""
         yield from self._dead_letters(queue).each(selection, after=after)
+
+    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
+        """Yield the cause of each dead letter. See `Broker.dead_causes`."""
+        with closing(self.each_dead(queue, selection)) as letters:
+            yield from map(cause_of, letters)
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
         """Put dead letters back into their queue. See `Broker.replay`."""
@@ -295,13 +300,13 @@ class RabbitBroker:
                 close_with(self, self._open_publisher)
             return self._open_publisher
 
-    def _own_lock(self) -> threading.Lock:
+    def _own_lock(self) -> threading.RLock:
         """Return the lock under which this process opens what it uses.
 
         A forked child has the parent's sockets too, and its lock in whatever state: it leaves all of that alone.
         """
         if os.getpid() != self._pid:
-            self._pid, self._lock = os.getpid(), threading.Lock()
+            self._pid, self._lock = os.getpid(), threading.RLock()
             self._inherited, self._open_publisher = self._open_publisher, None  # kept: nothing of it is closed
             self._orders = Orders(self._streams, lambda: None)
             self.reply_queue = self.reply_queue if self._reply_pid == self._pid else None

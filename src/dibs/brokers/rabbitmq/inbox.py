@@ -5,6 +5,7 @@ What it took at a time goes out in one write. It knows nothing of what becomes o
 
 from __future__ import annotations
 
+import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -23,7 +24,7 @@ class Inbox:
         """
         self._tell = tell
         self._flights: deque[tuple[Flight, Callable[[], object]]] = deque()
-        self._is_told = False
+        self._told_by: int | None = None
 
     def put(self, flight: Flight, on_over: Callable[[], object]) -> None:
         """Leave a flight for the I/O thread, and what is to be called when it is over. On any thread.
@@ -32,8 +33,10 @@ class Inbox:
             DibsError: there is nobody to take it.
         """
         self._flights.append((flight, on_over))
-        if not self._is_told:  # else it takes this one along
-            self._is_told = True
+        thread = threading.get_ident()
+        # Another thread's call covers this flight. A signal handler may have interrupted this thread before its call.
+        if self._told_by is None or self._told_by == thread:
+            self._told_by = thread
             try:
                 self._tell()
             except DibsError as error:
@@ -48,6 +51,6 @@ class Inbox:
 
     def take(self) -> Iterator[tuple[Flight, Callable[[], object]]]:
         """Take all that is here by now."""
-        self._is_told = False  # first: what comes from now on is told anew
+        self._told_by = None  # first: what comes from now on is told anew
         while self._flights:
             yield self._flights.popleft()
