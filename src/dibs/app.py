@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
-from dibs import codec, limits, notices
+from dibs import codec, habits, limits, notices
 from dibs.backoff import Backoff
 from dibs.broker import Broker, Queue
 from dibs.commands import command
@@ -55,6 +55,7 @@ class Dibs:
         BadOption: a number of seconds is out of bounds.
     """
 
+    @habits.explain_options
     def __init__(
         self,
         url: str | None = None,
@@ -75,12 +76,20 @@ class Dibs:
             url, namespace=namespace, handover_timeout=handover_timeout, may_declare=declare
         )
         self._tasks: dict[str, AnyTask] = {}
+        #: The tasks that no worker can import, until their first job has had its warning.
+        self._interactive: set[str] = set()
         self._listeners: dict[str, Listener] = {}
         self._queues = Queues()
         #: Set by `dibs.otel.instrument`.
         self.tracing: Tracing | None = None
         self._starts: list[Callable[[], Any]] = []
         self._stops: list[Callable[[], Any]] = []
+
+    if not TYPE_CHECKING:  # type checkers would accept every attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Name the dibs way for a method of another queue."""
+            return habits.explain_attribute(self, name, habits.APP_ATTRIBUTES)
 
     # Registering
 
@@ -104,6 +113,7 @@ class Dibs:
         keep: float | dt.timedelta = DEFAULT_KEEP,
         private: bool = False,
     ) -> TaskDecorator: ...
+    @habits.explain_options
     def task(
         self,
         function: Callable[..., Any] | None = None,
@@ -150,6 +160,7 @@ class Dibs:
 
         return register if function is None else register(function)
 
+    @habits.explain_options
     def consumer(
         self,
         queue: str,
@@ -403,6 +414,13 @@ class Dibs:
                 limits.check_headers(message)
                 if change := limits.find_amqp_change(message.headers):
                     notices.warn(f"{change} Put the value into the body.")
+        if self._interactive and not self.url.lower().startswith("memory:"):
+            for name in self._interactive.intersection(message.task for message in messages):
+                notices.warn(
+                    f"Task {name} was defined in a REPL, a notebook or `python -c`, so no worker can import it. "
+                    "Move it to a module and import it from there, or run its jobs here with app.drain()."
+                )
+                self._interactive.discard(name)
 
     def _report_new_database(self) -> None:
         functions = [task.function for task in self._tasks.values()]
@@ -420,10 +438,14 @@ class Dibs:
             self.tracing.send(messages, send)
 
     def _register(self, function: Callable[..., Any], name: str | None, options: Options, policy: Policy) -> AnyTask:
+        from dibs.function import is_interactive  # noqa: PLC0415 -- see there
+
         task = make_task(function, name, options=options, policy=policy, hand_over=self._hand_over)
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"There is a task named {task.name!r} already: {other.function!r}. Give name=.")
         self._tasks[task.name] = task
+        if name is None and is_interactive(function):  # a given name may be that of a worker's task
+            self._interactive.add(task.name)
         self._queues.add_tasks(options.queue)
         return task
 

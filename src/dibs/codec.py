@@ -7,12 +7,18 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments
+from dibs.textual import is_textual
+
+#: Values of these types come back from JSON as they were, without an annotation.
+SCALARS = frozenset((str, int, float, bool, type(None)))
+#: Attributes of the rows and query sets of SQLAlchemy, Django, peewee and similar libraries.
+_ORM_ATTRIBUTES = frozenset(("id", "pk", "_meta", "_sa_instance_state", "_sa_class_manager", "values_list"))
 
 
 def encode(value: Any) -> bytes:
@@ -34,8 +40,15 @@ def encode(value: Any) -> bytes:
 
 
 def decode(data: bytes) -> Any:
-    """Return the value that this JSON is."""
-    return _ANY.decode(data)
+    """Return the value that this JSON is.
+
+    Raises:
+        BadArguments: it is nested too deeply for this interpreter.
+    """
+    try:
+        return _ANY.decode(data)
+    except RecursionError as error:
+        raise BadArguments(f"The JSON cannot be read: {one_line(error)}.") from None
 
 
 def encode_plain(body: Any) -> tuple[bytes, str]:
@@ -80,7 +93,17 @@ def _to_json(value: Any) -> Any:
     for kind, to_plain in _PLAIN:
         if isinstance(value, kind):
             return to_plain(value)
-    raise TypeError(f"type {type(value).__qualname__} has no JSON form")
+    if is_textual(type(value)):
+        return str(value)
+    raise no_json_form(type(value), dir(value))
+
+
+def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
+    """Return the error for a type that cannot be sent. Takes names only: reading an attribute may run a query."""
+    text = f"type {kind.__qualname__} has no JSON form"
+    if not _ORM_ATTRIBUTES.isdisjoint(attributes):
+        text += ". For a database object, pass its id and load the object in the task"
+    return TypeError(text)
 
 
 def _dump(model: Any) -> Any:
@@ -105,6 +128,8 @@ def _dump(model: Any) -> Any:
 
 def one_line(error: Exception) -> str:
     """Return what an error says; a type's own validation may be long-winded."""
+    if isinstance(error, RecursionError):
+        return "the value contains itself or is nested too deeply"
     return " ".join(str(error).split()).removesuffix(".") or type(error).__name__
 
 

@@ -24,7 +24,7 @@
         ├── StoreUnusable       the database file can't be used as it is
         │   └── StoreGone       nor ever again by this process: removed, replaced or migrated meanwhile
         ├── QueueMismatch       the queue exists in a form that can't be used
-        ├── MessageTooLarge     over a limit of the broker
+        ├── MessageTooLarge     the body or the headers are over a limit
         ├── JobExists           the caller's own job id is taken
         ├── LedgerUnavailable   this broker keeps no ledger, or does not let this user read it
         └── ReceiptLost         the delivery is not this worker's any more
@@ -180,7 +180,7 @@ class QueueMismatch(BrokerError):
 
 
 class MessageTooLarge(BrokerError):
-    """A message is over a limit of the broker. Nothing of the call was stored."""
+    """The body or the headers of a message are over a limit. Nothing of the call was stored."""
 
 
 class JobExists(BrokerError):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
@@ -15,7 +16,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.codec import ENCODER, contains_nan, one_line
+from dibs import habits, notices, textual
+from dibs.codec import ENCODER, SCALARS, contains_nan, no_json_form, one_line
 from dibs.errors import BadArguments, BadTask
 from dibs.module import MAIN, name_program
 
@@ -24,6 +26,10 @@ _Kind = inspect.Parameter
 
 class Unreadable(Exception):
     """A body that is not a job's: no JSON, or not of the form `{"args": [...], "kwargs": {...}}`."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"The body is not a job's {{'args': [...], 'kwargs': {{...}}}}: {reason}")
+        self.reason = reason
 
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
@@ -44,7 +50,7 @@ class Signature:
         self._function = function
         self._name = name
         try:
-            self._signature = inspect.signature(function)
+            self._signature = signature_of(function)
         except (TypeError, ValueError) as error:
             raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in a function of yours.") from None
         parameters = self._signature.parameters.values()
@@ -76,9 +82,38 @@ class Signature:
             raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
         if has_nan:
             self._blame(self._bind(args, kwargs))
-        if (kwargs or tuple(map(type, args)) != self._sure_types) and self._read_at_once(body) is None:
-            self._decode_values(body)
+        if kwargs or tuple(map(type, args)) != self._sure_types:
+            if self._read_at_once(body) is None:
+                try:
+                    self._decode_values(body)
+                except Unreadable as error:
+                    raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
+            if self._loose and (kwargs or not SCALARS.issuperset(map(type, args))):
+                self._warn_of_changes(args, kwargs)
         return body
+
+    def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
+        for name, value in zip(names, (*args, *kwargs.values()), strict=True):
+            if type(value) not in SCALARS and (find := self._loose.get(name)) and (change := find(value)):
+                notices.warn(
+                    f"Parameter {name!r} of task {self._name}: {change}. Annotate the parameter with the exact type, "
+                    "as in `when: datetime` or `amounts: dict[int, Decimal]`."
+                )
+                self._loose.pop(name, None)
+
+    @functools.cached_property
+    def _loose(self) -> dict[str, Callable[[Any], str | None]]:
+        """The search for changes of each parameter that has no precise annotation and has had no warning yet."""
+        if all(decoder.type in tuple(_SURE) for decoder in self._decoders.values()):
+            return {}
+        from dibs import changes  # noqa: PLC0415 -- tasks with simple annotations do not need `msgspec.inspect`
+
+        return {
+            name: functools.partial(changes.find_change, root=shape)
+            for name, decoder in self._decoders.items()
+            if (shape := changes.loose_shape(decoder.type)) is not None
+        }
 
     def decode(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and keyword arguments in a body, as their annotations say.
@@ -100,7 +135,8 @@ class Signature:
         try:
             return self._signature.bind(*args, **kwargs)
         except TypeError as error:
-            raise BadArguments(f"{self._name}{self._signature} can't be called so: {error}.") from None
+            advice = "" if self._others else habits.advise(key for key in kwargs if key not in self._keywords)
+            raise BadArguments(f"{self._name}{self._signature} can't be called so: {error}.{advice}") from None
 
     def _read_at_once(self, body: bytes) -> Any:
         """Return the arguments as one structure where all are positional, as is the rule; None: `_decode_values`
@@ -135,7 +171,7 @@ class Signature:
             body.decode()  # values stay undecoded at first, and with them what is no UTF-8
             raw = _BODY_DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise Unreadable(f"The body is not a job's {{'args': [...], 'kwargs': {{...}}}}: {error}") from None
+            raise Unreadable(one_line(error)) from None
         names = self._names(len(raw.args))
         args = [self._decode_one(name, decoders[name], value) for name, value in zip(names, raw.args, strict=True)]
         kwargs = {
@@ -199,7 +235,7 @@ class Signature:
 
     def _decoder(self, what: str, hint: Any) -> msgspec.json.Decoder[Any]:
         try:
-            return msgspec.json.Decoder(hint, dec_hook=_from_json)
+            return msgspec.json.Decoder(textual.merge_unions(hint), dec_hook=_from_json)
         except Exception as error:  # msgspec looks into the type, and so may run code of the type's own
             raise BadTask(
                 f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: {error}"
@@ -256,19 +292,32 @@ def _from_json(kind: type, value: Any) -> Any:
     validate = getattr(kind, "model_validate_json", None)
     if callable(validate):  # from JSON, where a strict model takes a date's text
         return validate(msgspec.json.encode(value))
-    raise TypeError(f"type {kind.__qualname__} has no JSON form")
+    if textual.is_textual(kind):
+        return textual.parse(kind, value)
+    raise no_json_form(kind, dir(kind))
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the signature, also if an annotation names a class that is not defined yet."""
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
+
+        options["annotation_format"] = Format.FORWARDREF
+    return inspect.signature(function, **options)
 
 
 def _annotated(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the function that has the annotations: that of a partial or decorator, or an object's `__call__`."""
-    while not inspect.isroutine(function):
+    while True:
+        is_routine = inspect.isroutine(function)  # true of all that has `__get__`, as a partial has in Python 3.14
+        wrapped = getattr(function, "__wrapped__", None)  # as `inspect.signature` follows it
         if isinstance(function, functools.partial):
             function = function.func
-        elif (wrapped := getattr(function, "__wrapped__", None)) is not None:  # as `inspect.signature` follows it
+        elif wrapped is not None and not (is_routine and getattr(function, "__annotations__", None)):
             function = wrapped
         else:
-            return type(function).__call__
-    return function
+            return function if is_routine else type(function).__call__
 
 
 def is_async(function: Callable[..., Any]) -> bool:
@@ -297,7 +346,7 @@ def _is_in_class(qualified_name: str) -> bool:
 
 
 def _first_parameter(function: Callable[..., Any]) -> str | None:
-    return next(iter(inspect.signature(function).parameters), None)
+    return next(iter(signature_of(function).parameters), None)
 
 
 def task_name(function: Callable[..., Any]) -> str:
@@ -311,6 +360,18 @@ def task_name(function: Callable[..., Any]) -> str:
         raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
     module = function.__module__
     return f"{_main_module(function) if module in MAIN else module}.{name}"
+
+
+def is_interactive(function: Callable[..., Any]) -> bool:
+    """Tell whether it was defined in a REPL, a notebook or `python -c`: in the main module, but not in its file."""
+    inner = inspect.unwrap(function)
+    if not inspect.isfunction(inner) or inner.__globals__.get("__name__") not in MAIN:
+        return False
+    source, program = (
+        os.path.basename(file).partition(".")[0]  # noqa: PTH119 -- pathlib is slow to import
+        for file in (inner.__code__.co_filename, inner.__globals__.get("__file__") or "")
+    )
+    return source != program or source.startswith("<")
 
 
 def _main_module(function: Callable[..., Any]) -> str:

@@ -8,17 +8,20 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, assert_never
 
 import msgspec
 
+from dibs import habits, unserved
 from dibs.broker import Broker
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
     BadOption,
     BadTask,
+    BrokerError,
     JobFailed,
     ResultCancelled,
     ResultNotKept,
@@ -35,6 +38,8 @@ if TYPE_CHECKING:
 
 #: For so many seconds after a job was handed over its record may be late, and how often is asked for it again.
 _LATE, _PAUSE = 2.0, 0.05
+#: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
+_CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 
 #: What its task returns.
 R_co = TypeVar("R_co", covariant=True)
@@ -84,6 +89,12 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Never shows the arguments."""
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
 
+    if not TYPE_CHECKING:  # type checkers would accept every attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Name the dibs way for a method of another queue."""
+            return habits.explain_attribute(self, name, habits.JOB_ATTRIBUTES)
+
     def status(self) -> Status:
         """Return where it is in its life: "delayed", "ready", "running", "done", "dead" or "cancelled".
 
@@ -111,7 +122,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Wait until it is over, and return what its task returned, decoded to the task's annotation.
 
         In a task give a timeout: whoever waits keeps his slot, and when all slots wait, none is left for the jobs
-        that they wait for.
+        that they wait for. After five seconds, a warning is logged if the job's queue is paused or has no consumer.
 
         Args:
             timeout: seconds to wait at the most; 0: don't wait; None: as long as it takes.
@@ -120,7 +131,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             JobFailed: it is dead; has the exception's type, message and traceback.
             ResultCancelled: it was cancelled.
             ResultNotKept: it is done, but its result was not kept, or does not fit the task's annotation.
-            ResultPending: it is not over yet. A `TimeoutError`.
+            ResultPending: it is not over yet. A `TimeoutError`. Checking for a consumer adds up to a second.
             UnknownJob: nobody knows it, or it is over and forgotten.
             BrokerError: it can't be asked; `LedgerUnavailable` where this broker keeps no ledger.
         """
@@ -129,11 +140,9 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             return self._read(self._look())
         waiting = self._watch(timeout)
         try:
-            ending = waiting.result(timeout)
-        except TimeoutError:
-            if not waiting.done():
-                raise self._pending(timeout) from None
-            ending = waiting.result()  # it ended just now; or the error is that of whoever asked for us
+            if not self._wait(waiting, timeout):
+                raise self._pending(timeout, self._explain())
+            ending = waiting.result()
         finally:
             waiting.cancel()  # whoever gave up, by Ctrl-C say, waits no more
         return self._read(ending)
@@ -174,6 +183,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         if timeout == 0:
             return self._read(await in_thread(self._look))
         waiting, limit = _Waiting(lambda: self._watch(timeout)), asyncio.timeout(timeout)
+        reporting = asyncio.create_task(self._areport())
         try:
             async with limit:
                 begun = await in_thread(waiting.begin)
@@ -181,12 +191,52 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         except TimeoutError:
             if not limit.expired():
                 raise
-            raise self._pending(timeout) from None
+            raise self._pending(timeout, await self._aexplain()) from None
         finally:
+            reporting.cancel()
             waiting.end()
         if not self.task and ending is not None and ending.result is not None:
             return await in_thread(self._read, ending)  # it looks up which task this is
         return self._read(ending)
+
+    def _wait(self, waiting: Future[Ending | None], timeout: float | None) -> bool:
+        """Return whether the wait ended in time."""
+        start, left = time.monotonic(), timeout
+        for pause in _pauses():
+            if left is not None and left <= pause:
+                break
+            if _is_done(waiting, pause):
+                return True
+            is_reported = self._report()
+            left = None if timeout is None else max(0, start + timeout - time.monotonic())
+            if is_reported:
+                break
+        return _is_done(waiting, left)
+
+    async def _areport(self) -> None:
+        """Check for a consumer beside the wait, so that busy threads cannot delay the result."""
+        import asyncio  # noqa: PLC0415 -- see `aresult`
+
+        for pause in _pauses():
+            await asyncio.sleep(pause)
+            if await in_thread(self._report):
+                return
+
+    def _report(self) -> bool:
+        with suppress(BrokerError):  # the wait for the result reports a broken broker
+            return unserved.report(self._source.broker, self.id, self.queue)
+        return False
+
+    def _explain(self) -> str:
+        return unserved.explain(self._source.broker, self.id, self.queue)
+
+    async def _aexplain(self) -> str:
+        import asyncio  # noqa: PLC0415 -- see `aresult`
+
+        try:
+            return await asyncio.wait_for(in_thread(self._explain), unserved.PATIENCE)
+        except (TimeoutError, BrokerError):  # all threads are busy, or the broker was never reached
+            return ""
 
     def _watch(self, timeout: float | None) -> Future[Ending | None]:
         waiting = self._source.broker.ledger.watch(self.id, is_ours=self._is_ours)
@@ -212,8 +262,8 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Return how it ended, without waiting for it."""
         ledger = self._source.broker.ledger
         ending = ledger.endings([self.id]).get(self.id)
-        if ending is None and ledger.job(self.id) is not None:
-            raise self._pending(0)
+        if ending is None and (found := ledger.job(self.id)) is not None:
+            raise self._pending(0, unserved.explain(self._source.broker, self.id, found.queue))
         return Ending(status="forgotten") if ending is None and self._is_ours else ending
 
     def _read(self, ending: Ending | None) -> R_co:
@@ -258,9 +308,9 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             ) from error
         return value
 
-    def _pending(self, timeout: float | None) -> ResultPending:
+    def _pending(self, timeout: float | None, reason: str) -> ResultPending:
         waited = f"after {timeout:g} s of waiting" if timeout else "yet"
-        return ResultPending(f"{self._name()} is not over {waited}.", id=self.id)
+        return ResultPending(f"{self._name()} is not over {waited}. {reason}".rstrip(), id=self.id)
 
     def _unknown(self) -> UnknownJob:
         return UnknownJob(
@@ -299,6 +349,19 @@ def messages_of(prepared: Iterable[Prepared[Any]]) -> list[Message]:
             f"One of the calls is of type {type(error.obj).__name__}. Give what task.prepare(...) returns, as in "
             "app.enqueue_many([task.prepare(1), task.prepare(2)])."
         ) from None
+
+
+def _pauses() -> Iterator[float]:
+    pause = _CHECK_AFTER
+    while True:
+        yield pause
+        pause = min(2 * pause, _CHECK_EVERY)
+
+
+def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:
+    with suppress(TimeoutError):  # if it is the future's own error, reading the result raises it again
+        waiting.result(timeout)
+    return waiting.done()
 
 
 def _check_timeout(timeout: float | None) -> None:

@@ -4,16 +4,46 @@ from __future__ import annotations
 
 import sys
 import warnings
+from collections.abc import Callable
+from contextvars import ContextVar
+from types import FrameType
+from typing import ParamSpec, TypeVar
 
 from dibs.text import visible
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: The file, line and module of the code that called dibs, for work that continues in another thread.
+_CALLER: ContextVar[tuple[str, int, str] | None] = ContextVar("dibs_caller", default=None)
 
 
 def warn(text: str) -> None:
     """Issue a `UserWarning` at the line that called dibs."""
-    frame, level = sys._getframe(), 1  # noqa: SLF001 -- `skip_file_prefixes` needs Python 3.12
+    if (caller := _CALLER.get()) is None:
+        warnings.warn(visible(text), stacklevel=_find_caller()[1])
+    else:
+        file, line, module = caller
+        warnings.warn_explicit(visible(text), UserWarning, file, line, module)
+
+
+def from_here(function: Callable[P, R]) -> Callable[P, R]:
+    """Return the function for `in_thread`, so that its warnings point at the line that is calling dibs now."""
+    frame, _ = _find_caller()
+    caller = frame.f_code.co_filename, frame.f_lineno, frame.f_globals.get("__name__", "")
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        _CALLER.set(caller)  # `in_thread` runs it in a copy of the context
+        return function(*args, **kwargs)
+
+    return call
+
+
+def _find_caller() -> tuple[FrameType, int]:
+    frame, level = sys._getframe(1), 1  # noqa: SLF001 -- `skip_file_prefixes` needs Python 3.12
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("dibs."):
         frame, level = frame.f_back, level + 1
-    warnings.warn(visible(text), stacklevel=level)
+    return frame, level
 
 
 def log(text: str) -> None:

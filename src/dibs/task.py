@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, ov
 import msgspec
 from msgspec.structs import replace
 
+from dibs import habits, notices
 from dibs.backoff import Backoff
 from dibs.errors import BadOption
 from dibs.job import Job, Prepared
@@ -191,6 +192,12 @@ class Task(Generic[P, C, R]):
         """Name the task and its queue."""
         return f"<Task {self.name} queue={self.options.queue}>"
 
+    if not TYPE_CHECKING:  # type checkers would accept every attribute
+
+        def __getattr__(self, name: str) -> Any:
+            """Name the dibs way for a method of another queue."""
+            return habits.explain_attribute(self, name, habits.TASK_ATTRIBUTES)
+
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared[R]:
         """Check and encode a call without handing it over: for `enqueue_many` and `enqueue_in`.
 
@@ -210,8 +217,9 @@ class Task(Generic[P, C, R]):
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Hand a call over without blocking the event loop. See `enqueue`."""
-        return await in_thread(self.enqueue, *args, **kwargs)
+        return await in_thread(notices.from_here(self.enqueue), *args, **kwargs)
 
+    @habits.explain_options
     def using(
         self,
         *,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import datetime as dt
 import enum
 import functools
@@ -321,6 +322,9 @@ def text(value: str) -> None: ...
 def number(value: int) -> None: ...
 
 
+def labels(value: dict[str, str]) -> None: ...
+
+
 def share(value: float) -> None: ...
 
 
@@ -333,7 +337,7 @@ def share(value: float) -> None: ...
         (instant, Instant(2026, 1, 2, 3, 4, 5, 678900, tzinfo=dt.UTC), dt.datetime),
         (day, Day(2026, 1, 2), dt.date),
         (span, Span(days=-1, microseconds=5), dt.timedelta),
-        (anything, {Html("<b>"): Html("<i>")}, dict),
+        (labels, {Html("<b>"): Html("<i>")}, dict),
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
@@ -357,6 +361,10 @@ def cyclic() -> list[Any]:
     return value
 
 
+#: More levels than any stack holds. From Python 3.14 on, the size of the stack is the only limit.
+TOO_DEEP = 1_000_000
+
+
 def nested(depth: int) -> list[Any]:
     value: list[Any] = []
     for _ in range(depth):
@@ -373,13 +381,22 @@ class Liar:
 
 @pytest.mark.parametrize(
     "value",
-    [object(), Stubborn(), Stubborn, Model, Liar(), cyclic(), nested(100_000), {(1, 2): 3}, 1j, iter(())],
+    [object(), Stubborn(), Stubborn, Model, Liar(), cyclic(), {(1, 2): 3}, 1j, iter(())],
     ids=lambda value: type(value).__name__,
 )
 def test_a_value_without_a_json_form_is_refused_by_name(value: Any) -> None:
     with pytest.raises(BadArguments, match="'value'"):
         signature(anything).encode((value,), {})
     with pytest.raises(BadArguments):
+        codec.encode(value)
+
+
+def test_a_value_that_is_nested_too_deeply_is_refused_by_name():
+    value = nested(TOO_DEEP)
+
+    with pytest.raises(BadArguments, match=r"'value'.*nested too deeply"):
+        signature(anything).encode((value,), {})
+    with pytest.raises(BadArguments, match="nested too deeply"):
         codec.encode(value)
 
 
@@ -460,9 +477,17 @@ def test_a_model_itself_is_not_taken_for_a_value_of_it() -> None:
 def test_depth_near_the_recursion_limit_never_escapes_as_another_error() -> None:
     made = signature(anything)
 
-    for depth in range(150, 1300, 7):
-        with suppress(BadArguments):
+    def is_refused(depth):
+        try:
+            made.encode((msgspec.Raw(b"[" * depth + b"1" + b"]" * depth),), {})
             made.encode((nested(depth),), {})
+        except BadArguments:
+            return True
+        return False
+
+    limit = bisect.bisect(range(TOO_DEEP), False, key=is_refused)  # tries both sides of this interpreter's limit
+
+    assert 150 < limit < TOO_DEEP
 
 
 def test_a_types_own_validation_may_raise_anything() -> None:
@@ -509,7 +534,7 @@ def test_a_strangers_body_may_leave_a_part_out(body: bytes, args: list[Any], kwa
         b'{"args": [NaN]}',
         b'{"args": ["\xff"]}',
         b"\xff\xfe",
-        b'{"args": ' + b"[" * 100_000 + b"]" * 100_000 + b"}",
+        b'{"args": ' + b"[" * TOO_DEEP + b"]" * TOO_DEEP + b"}",
     ],
     ids=lambda body: repr(body[:24]),
 )

@@ -37,7 +37,7 @@ def test_headers_beyond_a_limit_are_refused(app):
 
 
 def test_headers_at_the_limits_arrive_unchanged(app):
-    sent = [{"a": "x" * (LONGEST - 500)}, {"a": nested(64)}, {"n" * 255: 2**63 - 1}]
+    sent = [{"a": "x" * LONGEST}, {"a": nested(64)}, {"n" * 255: 2**63 - 1}]
     arrived = []
     app.consumer("events")(lambda message: arrived.append(message.headers))
 

@@ -1,0 +1,89 @@
+"""The names that users bring from Celery, RQ and Dramatiq, and what to write in dibs.
+
+They remain errors of the usual types (`AttributeError`, `TypeError`, `BadArguments`); only the message is added.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+#: From names, separated by spaces, to their replacement.
+Advice = Mapping[str, str]
+
+TASK_ATTRIBUTES: Advice = {
+    "delay send defer": "task.enqueue(...)",
+    "apply_async send_with_options schedule enqueue_in enqueue_at": (
+        "task.enqueue(...), or with options task.using(delay=5).enqueue(...)"
+    ),
+    "s si map starmap": "app.enqueue_many([task.prepare(...), ...])",
+    "apply run": "task(...) to call it in this process",
+    "retry": "raise dibs.Retry(...)",
+    "request": "dibs.current_job()",
+}
+JOB_ATTRIBUTES: Advice = {
+    "get wait get_result return_value": "job.result(timeout=...)",
+    "state ready successful failed get_status is_finished is_failed": "job.status()",
+    "revoke": "job.cancel()",
+    "task_id get_id": "job.id",
+}
+APP_ATTRIBUTES: Advice = {
+    "enqueue send_task": "task.enqueue(...) on a function with @app.task",
+    "actor": "@app.task",
+    "AsyncResult fetch_job": "app.job(id)",
+}
+_OPTIONS: Advice = {
+    "delay countdown": "task.using(delay=...).enqueue(...)",
+    "at eta": "task.using(at=...).enqueue(...)",
+    "queue queue_name routing_key": "task.using(queue=...).enqueue(...) or @app.task(queue=...)",
+    "priority at_front": "task.using(priority=...).enqueue(...)",
+    "expires ttl max_age": "task.using(expires=...).enqueue(...)",
+    "id task_id job_id": "task.using(id=...).enqueue(...)",
+    "keep result_ttl ignore_result": "@app.task(keep=...)",
+    "args kwargs": "task.enqueue(*args, **kwargs)",
+    "retries max_retries retry retry_kwargs": "@app.task(retries=...)",
+    "timeout time_limit soft_time_limit job_timeout": "@app.task(timeout=...)",
+    "autoretry_for": "@app.task(retry_on=...)",
+    "throws dont_autoretry_for": "@app.task(bury_on=...)",
+    "retry_backoff retry_backoff_max default_retry_delay min_backoff max_backoff": (
+        "@app.task(backoff=Backoff(first=..., limit=...))"
+    ),
+    "bind": "dibs.current_job() inside the task",
+    "acks_late reject_on_worker_lost": "no option: a job is always acknowledged after it is done",
+    "broker broker_url backend": "Dibs(url): one URL serves jobs and results",
+}
+
+
+def advise(keywords: Iterable[str]) -> str:
+    """Return a sentence, with a leading space, for each of these refused keywords that has a replacement."""
+    return "".join(f" Instead of {name}=, use {way}." for name in keywords if (way := _find(name, _OPTIONS)))
+
+
+def explain_attribute(owner: object, name: str, advice: Advice) -> Any:
+    """Finish a `__getattr__`: raise `AttributeError`, with the replacement if there is one."""
+    if way := _find(name, advice):
+        raise AttributeError(f"{type(owner).__name__!r} object has no attribute {name!r}. In dibs, use {way}.")
+    return object.__getattribute__(owner, name)
+
+
+def explain_options(method: Callable[P, R]) -> Callable[P, R]:
+    """Add the replacement to the `TypeError` for a keyword that the method does not take."""
+
+    @functools.wraps(method)
+    def explaining(*args: P.args, **kwargs: P.kwargs) -> R:
+        try:
+            return method(*args, **kwargs)
+        except TypeError as error:
+            if advice := advise(name for name in kwargs if name not in method.__annotations__):
+                raise TypeError(f"{str(error).partition('. ')[0]}.{advice}") from None
+            raise
+
+    return explaining
+
+
+def _find(name: str, advice: Advice) -> str | None:
+    return next((way for names, way in advice.items() if name in names.split()), None)

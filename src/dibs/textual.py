@@ -1,0 +1,65 @@
+"""Paths and IP addresses, which msgspec does not know. They travel as text, and an annotation restores them."""
+
+from __future__ import annotations
+
+import abc
+import os
+import sys
+import types
+import typing
+from contextlib import suppress
+from typing import Any, ClassVar
+
+#: By name, because importing them is slow, and a program that has such a value has imported them already.
+_CLASSES = {
+    "pathlib": ("PurePath",),
+    "ipaddress": ("IPv4Address", "IPv6Address", "IPv4Network", "IPv6Network"),
+}
+
+
+class OneOf(abc.ABC):  # its members are registered, so that msgspec accepts their instances
+    """Stands in for a union such as `IPv4Address | IPv6Address`: msgspec allows one unknown class in a union."""
+
+    members: ClassVar[list[Any]]
+
+
+def is_textual(kind: Any) -> bool:
+    """Tell whether values of this class or annotation are paths or IP addresses."""
+    if (typing.get_origin(kind) or kind) is os.PathLike:
+        return True
+    bases = [getattr(sys.modules.get(module), name, None) for module, names in _CLASSES.items() for name in names]
+    return isinstance(kind, type) and any(base in kind.__mro__ for base in (OneOf, *bases))
+
+
+def parse(kind: Any, text: Any) -> Any:
+    """Return the value of a textual `kind`. Of a union, the first member that accepts the text is used."""
+    if not isinstance(text, str):
+        raise TypeError(f"Expected `str`, got `{type(text).__name__}`")
+    if (typing.get_origin(kind) or kind) is os.PathLike:
+        from pathlib import Path  # noqa: PLC0415 -- see `_CLASSES`
+
+        return Path(text)
+    if OneOf in kind.__mro__:
+        for member in kind.members[:-1]:
+            with suppress(ValueError):
+                return parse(member, text)
+        return parse(kind.members[-1], text)
+    try:
+        return kind(text)
+    except ValueError:
+        raise ValueError(f"Invalid {kind.__name__}") from None  # the original message shows the argument
+
+
+def merge_unions(hint: Any) -> Any:
+    """Return the annotation with `OneOf` for each union of textual classes. With `str` in it, text stays text."""
+    origin, given = typing.get_origin(hint), typing.get_args(hint)
+    parts = [merge_unions(part) for part in given]
+    if origin in (typing.Union, types.UnionType):
+        origin = typing.Union
+        members: list[Any] = [str] * (str in parts) + [part for part in parts if is_textual(part)]
+        if len(members) > 1:
+            merged: Any = abc.ABCMeta("OneOf", (OneOf,), {"members": members})
+            for member in members:
+                merged.register(getattr(member, "__origin__", member))
+            parts = [merged, *(part for part in parts if part not in members)]
+    return hint if parts == list(given) else origin[tuple(parts)]

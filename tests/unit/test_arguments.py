@@ -1,0 +1,193 @@
+"""Ordinary values arrive unchanged, or the caller is told why not."""
+
+import asyncio
+import collections
+import dataclasses
+import datetime as dt
+import enum
+import functools
+import os
+import sys
+from decimal import Decimal
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
+from pathlib import Path, PureWindowsPath
+from typing import Annotated, Any, NamedTuple, TypedDict
+
+import msgspec
+import pytest
+
+from dibs import BadArguments, Dibs, ResultNotKept
+
+DAY = dt.date(2026, 5, 1)
+Color = enum.StrEnum("Color", "red")
+
+
+@dataclasses.dataclass
+class Tree:
+    file: Path
+    children: "list[Tree]"
+    extra: Any = None
+
+
+class Row(TypedDict):
+    day: dt.date
+    extra: dict
+
+
+class Pair(NamedTuple):
+    day: dt.date
+    extra: Any
+
+
+@pytest.fixture
+def app():
+    return Dibs("memory://")
+
+
+def echo_task(app, hint):
+    def echo(value):
+        return value
+
+    echo.__annotations__ = {} if hint is None else {"value": hint, "return": hint}
+    return app.task(name="echo")(echo)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Path, Path("a/ü b.png")),
+        (Path | None, Path("/null")),
+        (PureWindowsPath, PureWindowsPath("C:/a")),
+        (os.PathLike[str], Path("a")),
+        (str | Path, "./a/"),
+        (dict[Path, list[IPv6Address | None]], {Path("a"): [IPv6Address("fe80::1%eth0"), None]}),
+        (IPv4Interface, IPv4Interface("10.0.0.1/8")),
+        (IPv4Network | IPv6Network | None, IPv6Network("2001:db8::/32")),
+        (tuple[IPv4Address | IPv6Address, ...], (IPv4Address("10.0.0.1"), IPv6Address("::1"))),
+        (Tree, Tree(Path("a"), [Tree(Path("b"), [], {"a": [1]})])),
+        (Row, {"day": DAY, "extra": {"a": 1}}),
+        (dict[int, Any], {1: [None, {"a": 1.5}]}),
+        (tuple, (1, "a")),
+        (None, {"a": [True, None]}),
+    ],
+    ids=str,
+)
+def test_a_value_arrives_and_returns_unchanged_without_a_warning(app, hint, value):
+    job = echo_task(app, hint).enqueue(value)
+
+    app.drain()
+
+    assert repr(job.result(0)) == repr(value)
+
+
+@pytest.mark.parametrize(("hint", "value"), [(Path, 1), (IPv4Address, 1), (IPv4Address | IPv6Address, "secret")])
+def test_a_value_that_is_not_a_path_or_an_address_is_refused(app, hint, value):
+    with pytest.raises(BadArguments, match=r"'value'.*: (Expected `str`, got `int`|Invalid IPv6Address)\.$"):
+        echo_task(app, hint).enqueue(value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "said"),
+    [
+        (None, DAY, "date will arrive as str"),
+        (Any, (1, 2), "tuple will arrive as list"),
+        (object, b"x", "bytes will arrive as str"),
+        (None, [{"a": Color.red}], "Color will arrive as str"),
+        (None, collections.Counter("a"), "Counter will arrive as dict"),
+        (None, Tree(Path("a"), []), "Tree will arrive as dict"),
+        (dict, {17: 3}, "key of type int will arrive as str"),
+        (dict[str, Any] | None, {"a": Decimal(1)}, "Decimal will arrive as str"),
+        (dict[str, list], {"a": [{1}]}, "set will arrive as list"),
+        (Annotated[list[dict], msgspec.Meta(title="x")], [{"a": {1: 2}}], "key of type int"),
+        (tuple[int, Any], (1, DAY), "date"),
+        (Tree, Tree(Path("a"), [Tree(Path("b"), [], DAY)]), "date"),
+        (Row, {"day": DAY, "extra": {1: 2}}, "key"),
+        (Pair, Pair(DAY, ()), "tuple"),
+        (str | Path, Path("a"), "Path will arrive as str"),
+    ],
+    ids=str,
+)
+def test_a_value_that_will_arrive_changed_gets_one_warning(app, hint, value, said):
+    task = echo_task(app, hint)
+
+    with pytest.warns(UserWarning, match=f"Parameter 'value' of task echo: .*{said}") as caught:
+        app.enqueue_many([task.prepare(value), task.using(priority=1).prepare(value=value)])
+
+    assert [warning.filename for warning in caught] == [__file__]
+    assert len(app.drain()) == 2
+
+
+def test_each_parameter_gets_its_own_warning_also_in_a_coroutine(app):
+    task = app.task(name="work")(lambda plain, *rest, named, **others: None)
+
+    async def enqueue():
+        await task.aenqueue(1, DAY, DAY, named=DAY, a=DAY, b=DAY)
+
+    with pytest.warns(UserWarning, match="will arrive as") as caught:
+        asyncio.run(enqueue())
+
+    assert [str(warning.message).split("'")[1] for warning in caught] == ["rest", "named", "others"]
+    assert {warning.filename for warning in caught} == {__file__}
+
+
+def test_values_of_a_precise_annotation_are_not_searched(app, monkeypatch):
+    monkeypatch.delattr("dibs.changes.find_change")
+
+    assert echo_task(app, dict[int, list[dt.date]]).enqueue({1: [DAY]}).status() == "ready"
+
+
+@pytest.mark.parametrize("mark", ["pk", "id", "_sa_instance_state"])
+def test_the_error_for_an_orm_object_suggests_its_id(app, mark):
+    user = type("User", (), {mark: property(lambda _: pytest.fail("this would query the database"))})()
+
+    with pytest.raises(BadArguments, match=r"User has no JSON form.*pass its id"):
+        echo_task(app, None).enqueue([user])
+
+
+def test_very_deep_json_is_one_line_as_an_argument_and_as_a_result(app):
+    deep = msgspec.Raw(b"[" * 500_000 + b"]" * 500_000)
+    job = app.task(name="deep")(lambda: deep).enqueue()
+    app.drain()
+
+    with pytest.raises(BadArguments, match=r"^.{,100}nested too deeply\.$"):
+        echo_task(app, None).enqueue(deep)
+    with pytest.raises(ResultNotKept, match="nested too deeply"):
+        job.result(0)
+    with pytest.raises(BadArguments, match="nested too deeply"):
+        app.read_result("unknown", bytes(deep))
+
+
+def year(day: dt.date) -> int:
+    return day.year
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        functools.partial(year),
+        functools.cache(year),
+        functools.partial(functools.cache(year)),
+        functools.cache(functools.partial(year)),
+        functools.wraps(functools.partial(year))(lambda day: day.year),
+        staticmethod(year),
+        Dibs("memory://").task(year),
+    ],
+    ids=range(7),
+)
+def test_a_wrapped_function_keeps_its_annotations(app, function):
+    job = app.task(name="year")(function).enqueue(DAY)
+
+    app.drain()
+
+    assert job.result(0) == 2026
+
+
+def test_an_annotation_may_name_a_class_that_is_defined_later(app):
+    hint = "Later" if sys.version_info >= (3, 14) else "'Later'"
+    module = {"app": app, "__name__": "shop"}
+    exec(f"@app.task\ndef year(day: {hint}): return day.year\nfrom datetime import date as Later", module)
+
+    job = module["year"].enqueue(DAY)
+    app.drain()
+
+    assert job.result(0) == 2026
