@@ -28,8 +28,6 @@ from dibs.queues import Queues, QueueType
 from dibs.task import AnyTask, ErrorKinds, Options, Policy, Task, TaskDecorator, make_task
 
 if TYPE_CHECKING:
-    import sqlite3
-
     from dibs.otel import Tracing
     from dibs.outcome import Outcome
 
@@ -263,13 +261,14 @@ class Dibs:
         """
         return self._hand_over(messages_of(prepared))
 
-    def enqueue_in(self, connection: sqlite3.Connection, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+    def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Store jobs inside the caller's own SQLite transaction: they exist if, and when, it commits.
 
         A waiting worker notices them within a second, as nobody is told of the commit.
 
         Args:
-            connection: to the same file as this app's broker (`sqlite:///file.db?share=1`).
+            connection: a `sqlite3` connection, or a SQLAlchemy session or connection, to the same file as this app's
+                broker (`sqlite:///file.db?share=1`).
             prepared: what `task.prepare(...)` returned.
 
         Raises:
