@@ -7,20 +7,25 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context, copy_context
+from queue import SimpleQueue
 from threading import Event
 
 import msgspec
 
 from dibs.broker import Broker, Consumer, are_drained
+from dibs.exits import FORKS, exit_child, is_from_signal
+from dibs.ledger.life import Note
 from dibs.lifespan import Lifespan
-from dibs.message import Delivery
-from dibs.outcome import Cancelled, Outcome, Released
+from dibs.message import Delivery, now_ms
+from dibs.outcome import Cancelled, Outcome, Released, Run
 from dibs.readable import is_readable
 from dibs.run import Call, Runner, Unwatched
 
 #: Seconds of silence before RabbitMQ, which pushes what it has, is asked whether there is more; and for how long it
 #: may say so and send nothing.
 _SILENCE, _PATIENCE = 0.1, 10.0
+#: Seconds between two checks whether the draining thread has finished.
+_POLL = 0.002
 
 
 def drain(broker: Broker, queues: Sequence[str], runner: Runner, lifespan: Lifespan) -> list[Outcome]:
@@ -31,12 +36,18 @@ def drain(broker: Broker, queues: Sequence[str], runner: Runner, lifespan: Lifes
     stop = Event()
     if not _has_running_loop():
         return _drain(broker, queues, runner, lifespan, stop)
+    gate: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
-            return thread.submit(_drain, broker, queues, runner, lifespan, stop).result()
-        except KeyboardInterrupt:
+            # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
+            outcomes = thread.submit(lambda: _drain(broker, queues, runner, lifespan, stop) if gate.get() else [])
+            gate.put(True)
+            while not outcomes.done():
+                time.sleep(_POLL)  # a wait for a lock misses a signal that comes just before it, or to another thread
+            return outcomes.result()
+        finally:
             stop.set()  # Ctrl-C comes to the main thread; the job that runs can't be interrupted, but it is the last
-            raise
+            gate.put(False)
 
 
 def _has_running_loop() -> bool:
@@ -84,18 +95,43 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
 
 def _run(runner: Runner, loop: asyncio.Runner, context: Context, consumer: Consumer, delivery: Delivery) -> Outcome:
     outcome: Outcome = Released()
+    started = now_ms()
     try:
         if any(asked.receipt == delivery.receipt for asked in consumer.cancelled()):
             outcome = Cancelled()
         elif not isinstance(begun := runner.begin(delivery.message), Call):
             outcome = begun
         elif begun.is_async:
-            outcome = loop.run(begun.arun(Unwatched()), context=context.copy())
+            outcome = _run_async(loop, begun, context.copy())
         else:
             outcome = context.copy().run(begun.run, Unwatched(), passing=(KeyboardInterrupt,))
+    except (KeyboardInterrupt, SystemExit):
+        consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
+        raise
     finally:
         consumer.settle([(delivery, outcome)])
     return outcome
+
+
+def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
+    depth = FORKS.depth
+    running: asyncio.Task[Outcome] | None = None
+
+    async def run_or_resume() -> Outcome:
+        nonlocal running
+        if running is not None:
+            return await running
+        running = asyncio.current_task()
+        return await call.arun(Unwatched(), passing=(KeyboardInterrupt,))
+
+    while True:
+        try:
+            return loop.run(run_or_resume(), context=context)
+        except SystemExit as error:  # of a task that the job started; the job gets it when the loop continues
+            if FORKS.depth != depth:
+                exit_child(error)
+            if is_from_signal(error):
+                raise
 
 
 def _without_run(outcome: Outcome) -> Outcome:

@@ -22,6 +22,7 @@ from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, Statu
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from dibs.app import Dibs
+from dibs.exits import is_success
 from dibs.message import Message
 from dibs.outcome import Retry
 from dibs.run import Call
@@ -175,7 +176,8 @@ class _Run:
                 span.add_event("retry", {} if self._is_private else {"dibs.reason": str(asked)})
                 raise
             except BaseException as error:
-                _fail(span, error, is_private=self._is_private)
+                if not is_success(error):
+                    _fail(span, error, is_private=self._is_private)
                 raise
 
 

@@ -6,6 +6,7 @@ What follows a failure is decided here, as a value that the supervisor records.
 from __future__ import annotations
 
 import inspect
+import logging
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
@@ -15,10 +16,15 @@ import msgspec
 from dibs import codec
 from dibs.current import RUNNING, CurrentJob, Watch
 from dibs.errors import BadArguments, ResultPending
+from dibs.exits import FORKS, exit_child, is_success
 from dibs.function import Unreadable
+from dibs.job import Prepared
+from dibs.lazy import Body, find_unevaluated
 from dibs.listener import Listener
+from dibs.logformat import FORMAT, one_line
 from dibs.message import Message, now_ms
 from dibs.outcome import (
+    LOG_LINES,
     RESULT_BYTES,
     Bury,
     Cancelled,
@@ -45,6 +51,11 @@ _SHOWN = 200
 _PATIENCE = 5.0
 #: Said of a private job's result without a JSON form: why it has none may tell what it is.
 _OF_PRIVATE = "The result is not kept: it has no JSON form."
+_UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
+_UNSTARTED = (
+    "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
+    "await a coroutine function, and iterate over a generator."
+)
 
 
 class Unwatched:
@@ -99,6 +110,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     kwargs: Mapping[str, Any]
     policy: Policy
     is_async: bool
+    #: Set if decorators wrap the function.
+    body: Body | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a plain function and judge how it ended.
@@ -110,15 +123,21 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
         """
         __tracebackhide__ = True
         token = RUNNING.set(CurrentJob(self.message, watch))
-        started = now_ms()
+        started, depth = now_ms(), FORKS.depth
+        if self.body is not None:
+            self.body.begin()
         try:
             result = watch.call(self.function, self.args, self.kwargs)
-        except passing:
-            raise
-        except BaseException as error:  # noqa: BLE001 -- whatever a task raises is an outcome
+        except BaseException as error:
+            if FORKS.depth != depth:
+                exit_child(error)
+            if isinstance(error, passing):
+                raise
             return self._raised(watch, error, started)
         finally:
             RUNNING.reset(token)
+        if FORKS.depth != depth:
+            exit_child(None)
         run = _over(watch, started)
         if result is not None and inspect.isawaitable(result):
             return self._never_ran(
@@ -129,24 +148,32 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
             )
         return self._done(result, run)
 
-    async def arun(self, watch: Watch) -> Outcome:
+    async def arun(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a coroutine function and judge how it ended; a cancellation that is not `watch`'s passes on."""
         import asyncio  # noqa: PLC0415 -- who runs this has it imported
 
         __tracebackhide__ = True
         token = RUNNING.set(CurrentJob(self.message, watch))
-        started = now_ms()
+        started, depth = now_ms(), FORKS.depth
+        if self.body is not None:
+            self.body.begin()
         try:
             result = await self.function(*self.args, **self.kwargs)
-        except asyncio.CancelledError as error:
-            cause, running = watch.why_cancelled(error), asyncio.current_task()
-            if cause is None and running is not None and running.cancelling():
+        except BaseException as error:
+            if FORKS.depth != depth:
+                exit_child(error)
+            if isinstance(error, passing):
                 raise
+            cause = None
+            if isinstance(error, asyncio.CancelledError):
+                cause, running = watch.why_cancelled(error), asyncio.current_task()
+                if cause is None and running is not None and running.cancelling():
+                    raise
             return self._raised(watch, cause or error, started)
-        except BaseException as error:  # noqa: BLE001
-            return self._raised(watch, error, started)
         finally:
             RUNNING.reset(token)
+        if FORKS.depth != depth:
+            exit_child(None)
         run = _over(watch, started)
         if inspect.iscoroutine(result):
             why = "returned a coroutine that nobody awaited, so nothing of that ran. Write `return await …`."
@@ -155,10 +182,16 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
 
     def _done(self, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run that returned. A result that can't be kept is no reason to do it again."""
+        if self.body is not None and self.body.has_not_run(result):
+            return self._never_ran(result, _UNSTARTED, run)
         try:
             data = codec.encode(result)
         except BadArguments as error:
+            if (kind := find_unevaluated(result)) is not None:
+                run = self._warn_unevaluated(kind, run)
             return Done(None, _OF_PRIVATE if self.message.is_private else f"The result is not kept. {error}", run)
+        if type(result) is Prepared:
+            run = self._warn_unevaluated("Prepared", run)
         if len(data) <= RESULT_BYTES:
             return Done(data, None, run)
         note = f"The result is not kept: {len(data)} bytes of JSON, where {RESULT_BYTES} are the most."
@@ -166,13 +199,25 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
             note += f" It begins: {visible(data[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
         return Done(None, note, run)
 
+    def _warn_unevaluated(self, kind: str, run: Run) -> Run:
+        """Log the warning, and add it to the run's log whatever the logging configuration is."""
+        message = self.message
+        fields = tuple(map(one_line, (kind, message.id, message.task or "none")))
+        logging.getLogger("dibs.job").warning(_UNEVALUATED, *fields)
+        if message.is_private:
+            return run
+        record = logging.LogRecord("dibs.job", logging.WARNING, "", 0, _UNEVALUATED, fields, None)
+        return msgspec.structs.replace(run, log=[*run.log, logging.Formatter(FORMAT).format(record)][-LOG_LINES:])
+
     def _raised(self, watch: Watch, error: BaseException, started: int) -> Outcome:
         """Return the outcome of a run that raised. What it raises because it is cancelled is no failure."""
         run = _over(watch, started)
-        return Cancelled(run) if watch.is_cancelled else self.judge(error, run)
+        if watch.is_cancelled:
+            return Cancelled(run)
+        return self._done(None, run) if is_success(error) else self.judge(error, run)
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:
-        """Return the outcome of a function that returned something to await: its work is still to be done."""
+        """Return the outcome of a function that returned before its work had started."""
         if inspect.iscoroutine(result):
             result.close()
         name = getattr(self.function, "__qualname__", repr(self.function))
@@ -212,6 +257,8 @@ class Runner:
         self._tasks = tasks
         self._listeners = listeners
         self._unknown_task_limit = unknown_task_limit
+        self._task_bodies = {name: Body.of(task.function) for name, task in tasks.items()}
+        self._listener_bodies = {queue: Body.of(listener.function) for queue, listener in listeners.items()}
 
     def begin(self, message: Message) -> Call | Outcome:
         """Return the call that a message asks for, or what becomes of it where there is none to make."""
@@ -221,7 +268,7 @@ class Runner:
             return self._begin_plain(message)
         task = self._tasks.get(message.task)
         if task is None:
-            return self._unknown(message, message.task)
+            return self._begin_plain(message) if self._is_plain(message) else self._unknown(message, message.task)
         try:
             args, kwargs = task.signature.decode(message.body)
         except Unreadable as error:
@@ -235,6 +282,15 @@ class Runner:
             kwargs=kwargs,
             policy=task.policy,
             is_async=task.is_async,
+            body=self._task_bodies.get(message.task),
+        )
+
+    def _is_plain(self, message: Message) -> bool:
+        """Tell whether a message with an unknown `type` is another program's message for an `@app.consumer`."""
+        return (
+            "type" in message.properties
+            and message.queue in self._listeners
+            and all(task.options.queue != message.queue for task in self._tasks.values())
         )
 
     def _begin_plain(self, message: Message) -> Call | Outcome:
@@ -250,7 +306,7 @@ class Runner:
             from copy import deepcopy  # noqa: PLC0415 -- few need it
 
             headers, properties = deepcopy(message.headers), deepcopy(message.properties)
-            given = msgspec.structs.replace(message, headers=headers, properties=properties)
+            given = msgspec.structs.replace(message, task=None, headers=headers, properties=properties)
         return Call(
             message=message,
             function=listener.function,
@@ -258,6 +314,7 @@ class Runner:
             kwargs={},
             policy=listener.policy,
             is_async=listener.is_async,
+            body=self._listener_bodies.get(message.queue),
         )
 
     def _unknown(self, message: Message, name: str) -> Outcome:

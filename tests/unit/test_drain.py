@@ -6,6 +6,7 @@ import asyncio
 import os
 import signal
 import threading
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -239,13 +240,11 @@ def heeds_ctrl_c() -> Iterator[None]:
     signal.signal(signal.SIGINT, former)
 
 
-def interrupt_when(started: threading.Event, seen: threading.Event | None = None) -> threading.Thread:
-    """Press Ctrl-C when the job has started; again, should it fall into the moment before the main thread waits."""
+def interrupt_when(started: threading.Event) -> threading.Thread:
+    """Press Ctrl-C when the job has started."""
 
     def press() -> None:
-        started.wait(10)
-        os.kill(os.getpid(), signal.SIGINT)
-        while seen is not None and not seen.wait(1):
+        if started.wait(60):
             os.kill(os.getpid(), signal.SIGINT)
 
     thread = threading.Thread(target=press)
@@ -261,7 +260,7 @@ def test_ctrl_c_releases_the_job_and_runs_the_stop_hooks(app: Dibs, is_async: bo
     def work() -> None:
         started.set()
         while True:  # not one long wait: a signal in the moment before it would be seen behind it
-            threading.Event().wait(0.01)
+            time.sleep(0.01)  # Ctrl-C inside Event.wait can turn into a RuntimeError about its lock
 
     @app.task(name="work async")
     async def work_async() -> None:
@@ -270,7 +269,7 @@ def test_ctrl_c_releases_the_job_and_runs_the_stop_hooks(app: Dibs, is_async: bo
             await asyncio.sleep(0.01)
 
     app.on_stop(stopped.set)
-    (work_async if is_async else work).enqueue()
+    job = (work_async if is_async else work).enqueue()
     thread = interrupt_when(started)
 
     with pytest.raises(KeyboardInterrupt):
@@ -278,6 +277,7 @@ def test_ctrl_c_releases_the_job_and_runs_the_stop_hooks(app: Dibs, is_async: bo
 
     thread.join()
     assert stopped.is_set()
+    assert [run.outcome for run in app.broker.ledger.job(job.id).runs] == ["interrupted"]
     assert counts(app) == (1, 0, 0, 0)
 
 
@@ -290,7 +290,7 @@ def test_ctrl_c_inside_a_running_event_loop_ends_the_drain_after_the_job(
     @app.task(name="work")
     def work() -> None:
         started.set()
-        interrupted.wait(10)
+        interrupted.wait(60)
 
     work.enqueue()
     work.enqueue()
@@ -299,11 +299,33 @@ def test_ctrl_c_inside_a_running_event_loop_ends_the_drain_after_the_job(
         signal.signal(signal.SIGINT, signal.default_int_handler)  # asyncio's own would only cancel at the next await
         app.drain()
 
-    thread = interrupt_when(started, interrupted)
+    thread = interrupt_when(started)
     with pytest.raises(KeyboardInterrupt):
         asyncio.run(test())
 
     thread.join()
+    assert counts(app) == (1, 0, 0, 0)
+
+
+def test_ctrl_c_while_the_draining_thread_starts_leaves_no_job_running(app, monkeypatch):
+    started, threads, start = threading.Event(), [], threading.Thread.start
+    app.task(name="work")(lambda: started.set()).enqueue()  # noqa: PLW0108
+
+    def start_slowly(thread):
+        monkeypatch.undo()
+        threads.append(thread)
+        start(thread)
+        started.wait(0.2)
+        raise KeyboardInterrupt
+
+    async def test():
+        monkeypatch.setattr(threading.Thread, "start", start_slowly)
+        with pytest.raises(KeyboardInterrupt):
+            app.drain()
+
+    asyncio.run(test())
+
+    threads[0].join()
     assert counts(app) == (1, 0, 0, 0)
 
 

@@ -1,0 +1,133 @@
+"""When a job counts as done: exits, decorators and work that was never evaluated."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import signal
+import sys
+from concurrent.futures import Future
+
+import pytest
+
+from dibs import Dead, Dibs, Done
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+
+
+def run(function, **options):
+    app = Dibs("memory://")
+    job = app.task(name="work", retries=0, **options)(function).enqueue()
+    (outcome,) = app.drain()
+    return outcome, app.broker.ledger.job(job.id).log
+
+
+def plain():
+    return 1
+
+
+def generator():
+    yield 1
+
+
+async def coroutine():
+    return 1
+
+
+async def async_generator():
+    yield 1
+
+
+def with_wraps(use, function):
+    return functools.wraps(function)(lambda: use(function))
+
+
+def without_wraps(use, function):
+    use = functools.partial(use)
+    return lambda *args: use(function)
+
+
+class AsObject:
+    def __init__(self, use, function):
+        self.use, self.function = use, function
+        functools.update_wrapper(self, function)
+
+    def __call__(self):
+        return self.use(self.function)
+
+
+DECORATORS = pytest.mark.parametrize("decorate", [with_wraps, without_wraps, AsObject])
+
+
+@DECORATORS
+@pytest.mark.parametrize("body", [generator, coroutine, async_generator])
+@pytest.mark.parametrize("use", [lambda f: f(), lambda f: f() and None, lambda f: {"result": f()}])
+def test_a_body_that_its_decorator_never_starts_fails_every_time(decorate, body, use):
+    task = decorate(use, body)
+
+    assert [type(run(task)[0]) for _ in range(2)] == [Dead, Dead]
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        contextlib.contextmanager(generator),
+        functools.lru_cache(generator),
+        with_wraps(functools.partial, plain),
+        with_wraps(lambda f: (f() for _ in "a"), plain),
+    ],
+)
+def test_a_body_that_is_only_prepared_fails(task):
+    outcome, _ = run(task)
+
+    assert isinstance(outcome, Dead)
+    assert "never ran" in outcome.error
+
+
+@DECORATORS
+@pytest.mark.parametrize(
+    ("body", "use"),
+    [
+        (generator, lambda f: next(f())),
+        (generator, lambda f: f() and sum(f())),
+        (coroutine, lambda f: inspect.iscoroutinefunction(f) and f in {coroutine, plain} and asyncio.run(f())),
+        (async_generator, lambda f: asyncio.run(asyncio.wait_for(anext(f()), None))),
+        (coroutine, lambda f: 1),
+    ],
+)
+def test_a_decorator_may_run_or_skip_the_body(decorate, body, use):
+    assert run(decorate(use, body)) == (Done(b"1"), [])
+
+
+@pytest.mark.parametrize("make", [generator, async_generator, Future, lambda: map(str, "a"), lambda: [generator()]])
+def test_unevaluated_work_is_done_with_a_warning(make, caplog):
+    def work():
+        return make()
+
+    outcome, (line,) = run(work)
+
+    assert isinstance(outcome, Done)
+    assert "WARNING task returned work that was never evaluated" in line
+    assert "never evaluated" in caplog.text
+    assert run(work, private=True)[1] == []
+
+
+@pytest.mark.parametrize(("code", "kind"), [(0, Done), (None, Done), (1, Dead), ("", Dead), ("0", Dead)])
+def test_only_exit_status_0_is_a_success(code, kind):
+    async def leave():
+        sys.exit(code)
+
+    async def gather():
+        await asyncio.gather(leave())
+
+    assert [type(run(task)[0]) for task in (lambda: sys.exit(code), leave, gather)] == [kind] * 3
+
+
+@pytest.mark.parametrize("wrap", [lambda handler: handler, functools.partial])
+def test_an_exit_by_a_signal_handler_is_not_a_success(wrap):
+    former = signal.signal(signal.SIGUSR1, wrap(lambda *_: sys.exit(0)))
+
+    outcome, _ = run(lambda: signal.raise_signal(signal.SIGUSR1))
+
+    signal.signal(signal.SIGUSR1, former)
+    assert isinstance(outcome, Dead)
