@@ -31,6 +31,8 @@ def load_app(place: str) -> Dibs:
             text has its traceback.
     """
     module_name, _, attribute = place.partition(":")
+    if module_name == "dibs":
+        raise AppNotFound("An app's file must not be called dibs.py: it hides the dibs package. Rename the file.")
     _put_first(str(Path.cwd()))
     is_file = module_name.endswith(".py")
     module = _import_file(Path(module_name)) if is_file else _import(module_name, place)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 
 _HELP = "run a worker"
 _DESCRIPTION = """\
@@ -50,6 +51,9 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         "--metrics", metavar="[HOST:]PORT", help="serve /metrics, /healthz and /readyz there (host: 127.0.0.1)"
     )
     parser.add_argument("--log", choices=("text", "json"), default="text", help="how to write the log (text)")
+    parser.add_argument(
+        "-v", "--verbose", action="store_true", help="log each job that is done (the default at a terminal)"
+    )
     parser.set_defaults(run=run)
 
 
@@ -57,11 +61,19 @@ def run(options: argparse.Namespace) -> int:
     """Run the worker."""
     import logging  # noqa: PLC0415
 
+    from dibs.logformat import TextFormatter  # noqa: PLC0415
     from dibs.worker.options import WorkerOptions  # noqa: PLC0415
     from dibs.worker.reload import run_reloading  # noqa: PLC0415
+    from dibs.worker.report import suggest_commands  # noqa: PLC0415
     from dibs.worker.supervisor import Supervisor  # noqa: PLC0415
+    from dibs.worker.terminal import unstoppable  # noqa: PLC0415
 
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)-7s %(message)s")
+    if is_terminal := sys.stderr.isatty():
+        sys.stderr = unstoppable(sys.stderr)
+    handler = logging.StreamHandler()
+    handler.setFormatter(TextFormatter())
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    suggest_commands(options.app, options.url)
     if options.log == "json":
         from dibs.worker.jsonlog import log_as_json  # noqa: PLC0415
 
@@ -77,6 +89,8 @@ def run(options: argparse.Namespace) -> int:
         max_memory=options.max_memory,
         max_jobs=options.max_jobs,
         metrics=options.metrics,
+        is_verbose=options.verbose or is_terminal,
+        logs_json=options.log == "json",
     )
     if options.reload:
         run_reloading(worker)

@@ -6,7 +6,12 @@ import heapq
 import itertools
 import threading
 import time
+from _thread import allocate_lock, start_new_thread  # bound before gevent can patch them
 from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from dibs.worker.greenlets import has_green_threads
 
 #: Alarms that are not looked through.
 _FEW = 100
@@ -29,21 +34,20 @@ class Alarms:
     """What is due, in order. Shared by threads."""
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._lock = allocate_lock()
+        self._changed: SimpleQueue[None] = SimpleQueue()
         self._due: list[tuple[float, int, Alarm]] = []
         #: How many there may be until those that were cancelled are thrown out.
         self._most = _FEW
         self._numbers = itertools.count()
-        self._thread: threading.Thread | None = None
+        self._has_thread = False
 
     def set(self, delay: float, ring: Callable[[], None]) -> Alarm:
         """Have `ring` called in so many seconds. It must be quick: others wait behind it."""
         alarm = Alarm(ring)
-        with self._changed:
-            if self._thread is None:
-                thread = threading.Thread(target=self._serve, name="dibs-alarms", daemon=True)
-                thread.start()  # where none is to be had nothing is set, and the next alarm tries again
-                self._thread = thread
+        with self._lock:
+            if not self._has_thread:
+                self._start_thread()  # where none is to be had nothing is set, and the next alarm tries again
             if len(self._due) >= self._most:
                 self._due = [each for each in self._due if each[2].ring is not None]
                 heapq.heapify(self._due)
@@ -51,16 +55,25 @@ class Alarms:
             entry = (time.monotonic() + delay, next(self._numbers), alarm)
             heapq.heappush(self._due, entry)
             if self._due[0] is entry:
-                self._changed.notify()
+                self._changed.put(None)
         return alarm
+
+    def _start_thread(self) -> None:
+        if has_green_threads():
+            start_new_thread(self._serve, ())  # a greenlet could not interrupt a job that computes
+        else:
+            threading.Thread(target=self._serve, name="dibs-alarms", daemon=True).start()
+        self._has_thread = True
 
     def _serve(self) -> None:
         while True:
-            with self._changed:
-                while (left := self._patience()) != 0.0:
-                    self._changed.wait(left)
-                _, _, alarm = heapq.heappop(self._due)
-            if (ring := alarm.ring) is not None:
+            with self._lock:
+                left = self._patience()
+                alarm = heapq.heappop(self._due)[2] if left == 0.0 else None
+            if alarm is None:
+                with suppress(Empty):
+                    self._changed.get(timeout=left)
+            elif (ring := alarm.ring) is not None:
                 ring()
 
     def _patience(self) -> float | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import signal
@@ -16,7 +17,10 @@ from dibs.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
 from dibs.worker.frames import WAKING, Began, Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, append, pack
 from dibs.worker.memory import resident_bytes
+from dibs.worker.orphans import find_group
 from dibs.worker.window import Window
+
+log = logging.getLogger("dibs.worker")
 
 #: What the jobs of an executor may weigh before it gets no more ahead.
 _AHEAD_BYTES = 8 * 1024 * 1024
@@ -70,6 +74,7 @@ class Child:
         self._slots = setup.slots
         #: What the bodies that it has weigh.
         self._body_bytes = 0
+        self._is_killed = False
         self.is_ready = False
         #: Its end of the socket is closed.
         self.is_silent = False
@@ -248,10 +253,20 @@ class Child:
 
     def kill(self) -> None:
         """Kill it and all that its jobs started in its process group."""
+        others = {} if self._is_killed else find_group(self.pid)
+        self._is_killed = True
         try:
             os.killpg(self.pid, signal.SIGKILL)
         except ProcessLookupError:
             return  # not even a zombie is left
+        for pid, program in others.items():
+            log.warning(
+                "background process killed with its executor; to keep it, pass start_new_session=True "
+                "pid=%d program=%s executor=%d",
+                pid,
+                program,
+                self.pid,
+            )
 
     def reap(self, *, is_waiting: bool = False) -> Death | None:
         """Return how it died, or None if it lives. Its process group is killed before it is reaped.

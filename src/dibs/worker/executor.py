@@ -6,7 +6,7 @@ import os
 import sys
 import traceback
 from contextvars import copy_context
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from dibs.app import Dibs
 from dibs.lifespan import Lifespan
@@ -14,19 +14,31 @@ from dibs.outcome import Dead, Outcome, RetryIn, clip_error
 from dibs.run import Call, make_runner
 from dibs.url import mask
 from dibs.worker.alarms import Alarms
-from dibs.worker.frames import Began, Ready, Refused, Start
+from dibs.worker.frames import Began, Ready, Refused, Setup, Start
+from dibs.worker.greenlets import find_gevent, has_green_threads
+from dibs.worker.importing import absolute_url
+from dibs.worker.isolation import Isolation
 from dibs.worker.joblog import listen
 from dibs.worker.line import Line
 from dibs.worker.notes import Teller
 from dibs.worker.watch import FunctionWatch, Interrupter
 
+_GREEN_THREADS = (
+    "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
+    "Start the worker with -c 1, or use gevent."
+)
+
 
 class Executor:
     """What the ways to serve (`serving.py`, `looping.py`) have in common."""
 
-    def __init__(self, line: Line, app: Dibs, slots: int) -> None:
+    def __init__(self, line: Line, app: Dibs, setup: Setup, isolation: Isolation) -> None:
         self.line = line
-        self.slots = slots
+        self.slots = setup.slots
+        self.isolation = isolation
+        self._logs_json = setup.logs_json
+        #: The gevent module, if the slots are greenlets.
+        self.gevent: Any = None
         self.alarms = Alarms()
         self.teller = Teller(line, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
@@ -52,10 +64,15 @@ class Executor:
         except BaseException:  # noqa: BLE001 -- whatever a hook raises, the supervisor must hear of it
             self.line.send(Refused(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
-        listen()  # behind the hooks, which may be what configures logging
+        if has_green_threads():
+            self.gevent = find_gevent()
+            if self.gevent is None and self.slots > 1 and not self.needs_loop:
+                self.line.send(Refused(_GREEN_THREADS))
+                sys.exit(1)
+        listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
         self.line.send(
             Ready(
-                url=app.url,
+                url=absolute_url(app),
                 namespace=app.namespace,
                 may_declare=app.may_declare,
                 queues=app.declared(),
@@ -78,7 +95,13 @@ class Executor:
         timeout = call.policy.timeout
         if timeout is not None:
             self.announce(number, call, timeout)
-        return call.run(FunctionWatch(self.line, self.teller, number, call.message, interrupter, timeout))
+        watch = FunctionWatch(self.line, self.teller, number, call.message, interrupter, timeout)
+        if self.gevent is not None:
+            watch.greenlet = self.gevent.getcurrent()
+        self.isolation.running[watch] = call.message.task or "none"
+        outcome = call.run(watch)
+        self.isolation.end(watch)
+        return outcome
 
     def announce(self, number: int, call: Call, timeout: float) -> None:
         """Tell the supervisor that a limited run begins: this process may be unable to say so when it is over."""
@@ -93,6 +116,8 @@ class Executor:
 
 def end_with(error: BaseException | None) -> NoReturn:
     """End this process here and now: a run can't be told of, and its supervisor would wait for it for ever."""
-    traceback.print_exception(error)
-    sys.stderr.flush()
-    os._exit(70)
+    try:
+        traceback.print_exception(error)
+        sys.stderr.flush()
+    finally:
+        os._exit(70)

@@ -36,6 +36,8 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     url: str | None
     #: How many jobs run at a time.
     slots: int
+    #: The log is written as JSON.
+    logs_json: bool = False
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -125,7 +127,17 @@ class Said(msgspec.Struct, frozen=True, tag=12, array_like=True):
     note: Note
 
 
-Frame = Setup | Start | Keep | Stop | Ready | Refused | Finished | Began | Overdue | Worn | Lost | Cancel | Said
+class Warned(msgspec.Struct, frozen=True, tag=13, array_like=True):
+    """From an executor: a warning for the worker's log, which the app's logging configuration cannot hide."""
+
+    #: A sentence with a placeholder for each value.
+    text: str
+    values: tuple[str, ...]
+
+
+Frame = (
+    Setup | Start | Keep | Stop | Ready | Refused | Finished | Began | Overdue | Worn | Lost | Cancel | Said | Warned
+)
 
 
 class Inbox:

@@ -35,6 +35,8 @@ class Health:
         self._ending = ending
         self._turned = time.monotonic()
         self._depths: Depths | None = None
+        #: An executor has imported the app and accepts jobs.
+        self.has_executor = False
 
     def know(self, ready: Ready) -> None:
         """Learn what the app is that is connected now, and have its outcomes counted."""
@@ -57,10 +59,10 @@ class Health:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it takes jobs: its broker answers, and it has not been told to end."""
+        """Whether it takes jobs: it has an executor, its broker answers, and it has not been told to end."""
         if not self.is_well or self._depths is None or not self._supply.is_consuming or self._ending.is_begun:
             return False
-        return bool(self._depths.ask())
+        return self.has_executor and bool(self._depths.ask())
 
     def page(self) -> str:
         """Return all metrics, as Prometheus reads them."""

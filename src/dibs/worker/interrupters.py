@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import ctypes
 import signal
-import threading
 import time
+from _thread import get_ident  # bound before gevent can patch it
 from types import FrameType
+from typing import Any
 
 from dibs.outcome import JobCancelled
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import WAKING
+from dibs.worker.greenlets import find_gevent
 from dibs.worker.line import Line
 from dibs.worker.watch import FunctionWatch
 
@@ -25,12 +27,12 @@ class MainThreadInterrupter:
         self.watches: dict[int, FunctionWatch] = {}
         self._line = line
         line.on_cancel = lambda: cancel(self.watches, line.cancelled)
-        self._main = threading.main_thread().ident or 0
+        self._main = get_ident()
         signal.signal(WAKING, self._on_signal)
 
     def interrupt(self, watch: FunctionWatch) -> None:
         """Raise in that run what it wants, if it is open."""
-        del watch  # there is but one
+        del watch  # the handler looks at all of them
         signal.pthread_kill(self._main, WAKING)
 
     def settle(self, watch: FunctionWatch) -> None:
@@ -44,8 +46,28 @@ class MainThreadInterrupter:
         del number, frame
         opened = [watch for watch in list(self.watches.values()) if watch.take()]
         self._line.look()
+        if (gevent := find_gevent()) is not None:
+            opened = _interrupt_waiting_greenlets(gevent, opened)
         for watch in opened:
             watch.admit()
+
+
+def _interrupt_waiting_greenlets(gevent: Any, watches: list[FunctionWatch]) -> list[FunctionWatch]:
+    """Let gevent's hub interrupt the runs that are switched out. Return the one that the signal has interrupted."""
+
+    def throw(watch: FunctionWatch, greenlet: Any) -> None:
+        if (kind := watch.take_wanted()) is not None:
+            greenlet.throw(kind)
+
+    hub, current = gevent.get_hub(), []
+    for watch in watches:
+        greenlet = hub.parent if watch.greenlet is None else watch.greenlet
+        if greenlet is gevent.getcurrent():
+            current.append(watch)
+        else:
+            watch.reopen()
+            hub.loop.run_callback_threadsafe(throw, watch, greenlet)
+    return current
 
 
 class ThreadInterrupter:

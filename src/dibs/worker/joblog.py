@@ -7,28 +7,32 @@ from __future__ import annotations
 
 import logging
 import sys
+from typing import TextIO
 
 from dibs.current import watch_here
+from dibs.logformat import FORMAT, TextFormatter, indented
 from dibs.outcome import LOG_LINES
 from dibs.text import visible
+from dibs.worker.jsonlog import JsonFormatter
 
-#: As the supervisor writes its own.
-FORMAT = "%(asctime)s %(levelname)-7s %(message)s"
 #: Longest line that is kept, in characters.
 _LINE_CHARACTERS = 500
 
 
-def listen() -> None:
+def listen(*, as_json: bool = False) -> None:
     """Keep from now on what jobs log. Where the app has not configured logging at all, it goes to stderr too."""
     root = logging.getLogger()
     if not root.handlers:
         # Python prints warnings that no handler wants; with the one that is added below there is always one.
-        root.addHandler(_Unheard() if _is_configured(root) else _on_stderr(root))
+        handler = _Unheard() if _is_configured(root) else _on_stderr(root)
+        if as_json:
+            handler.setFormatter(JsonFormatter())
+        root.addHandler(handler)
     root.addHandler(JobLog())
 
 
 def _is_configured(root: logging.Logger) -> bool:
-    loggers = [one for one in root.manager.loggerDict.values() if isinstance(one, logging.Logger)]
+    loggers = _loggers(root)
     heard = [handler for one in loggers for handler in one.handlers if not isinstance(handler, logging.NullHandler)]
     return root.level != logging.WARNING or bool(heard)
 
@@ -36,7 +40,7 @@ def _is_configured(root: logging.Logger) -> bool:
 def _on_stderr(root: logging.Logger) -> logging.Handler:
     root.setLevel(logging.INFO)
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter(FORMAT))
+    handler.setFormatter(TextFormatter())
     return handler
 
 
@@ -68,8 +72,55 @@ class JobLog(logging.Handler):
         watch.log([_shown(line) for line in text.splitlines()[-LOG_LINES:]])
 
 
-class _Unheard(logging.Handler):
+class SavedLogging:
+    """The logging configuration as it is when this object is created, to undo what would silence later jobs."""
+
+    def __init__(self) -> None:
+        self._root = logging.getLogger()
+        #: `dictConfig` disables all existing loggers by default; this one shows that it has.
+        self._probe = logging.getLogger("dibs.job")
+        self._handlers, self._level = self._root.handlers.copy(), self._root.level
+        self._disabled_level = self._root.manager.disable
+        self._disabled = {logger for logger in _loggers(self._root) if logger.disabled}
+
+    def look(self) -> tuple[object, ...]:
+        """Return a value that changes with the configuration."""
+        root = self._root
+        return root.handlers.copy(), root.level, root.disabled, root.manager.disable, self._probe.disabled
+
+    def reattach(self) -> None:
+        """Put back the handler that keeps the jobs' logs, and all others if none is left."""
+        is_empty = not self._root.handlers
+        for handler in self._handlers:
+            if is_empty or isinstance(handler, JobLog):
+                self._root.addHandler(handler)
+
+    def restore(self) -> bool:
+        """Enable the levels and loggers that were disabled, and tell whether there were any."""
+        root, before = self._root, self.look()
+        root.setLevel(min(root.level, self._level))
+        logging.disable(self._disabled_level)
+        if root.disabled or self._probe.disabled:
+            for logger in _loggers(root):
+                logger.disabled = logger.disabled and logger in self._disabled
+        return self.look() != before
+
+    def adopt(self) -> bool:
+        """Accept new handlers and a lower level, and tell whether there are any."""
+        before = self._handlers, self._level
+        self._handlers, self._level = self._root.handlers.copy(), self._root.level
+        return (self._handlers, self._level) != before
+
+
+def _loggers(root: logging.Logger) -> list[logging.Logger]:
+    return [root, *(one for one in list(root.manager.loggerDict.values()) if isinstance(one, logging.Logger))]
+
+
+class _Unheard(logging.StreamHandler[TextIO]):
     """Prints what no other handler gets, as Python itself does where a logger finds none."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return indented(super().format(record))
 
     def emit(self, record: logging.LogRecord) -> None:
         logger: logging.Logger | None = logging.getLogger(record.name)
@@ -78,7 +129,7 @@ class _Unheard(logging.Handler):
                 return
             logger = logger.parent
         if logging.lastResort is not None and record.levelno >= logging.lastResort.level:
-            logging.lastResort.handle(record)
+            super().emit(record)
 
 
 def _shown(line: str) -> str:

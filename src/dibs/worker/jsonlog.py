@@ -14,6 +14,9 @@ from types import TracebackType
 
 import msgspec
 
+from dibs.logformat import is_own, own_detail
+from dibs.text import visible
+
 #: A field with its placeholder and unit (`delay=%.1fs`), or a placeholder in the sentence itself.
 _PLACE = re.compile(r"(?:\s*\b(?P<name>\w+)=)?(?P<place>%(?:%|[-+ #0]*\d*(?:\.\d+)?[a-zA-Z]))(?(name)s?\b)?")
 
@@ -43,13 +46,23 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
-        return msgspec.json.encode({**fields, **line}, enc_hook=str).decode()
+        elif traceback := own_detail(record, "traceback"):
+            line["exception"] = traceback
+        if command := own_detail(record, "command"):
+            line["command"] = command
+        # JSON leaves some terminal codes as they are, and a log viewer decodes the others.
+        shown = {key: _shown(value) if isinstance(value, str) else value for key, value in (fields | line).items()}
+        return msgspec.json.encode(shown, enc_hook=_shown).decode()
+
+
+def _shown(value: object) -> str:
+    text = str(value)
+    return text if text.isprintable() else visible(text)
 
 
 def _parts(record: logging.LogRecord) -> tuple[str, dict[str, object]]:
     """Return the sentence and the fields; what others log is a sentence as a whole."""
-    is_ours = record.name == "dibs" or record.name.startswith("dibs.")
-    if not is_ours or not isinstance(record.args, tuple) or not record.args:
+    if not is_own(record) or not isinstance(record.args, tuple) or not record.args:
         return record.getMessage(), {}
     values = iter(record.args)
     fields: dict[str, object] = {}

@@ -18,7 +18,8 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from dibs.worker.frames import Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, pack
+from dibs.logformat import one_line
+from dibs.worker.frames import Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, Warned, pack
 
 #: Bytes asked of the socket at a time.
 _READ_BYTES = 64 * 1024
@@ -140,6 +141,11 @@ class Line:
                 self._socket.sendall(pack(frames))
         except (BrokenPipeError, ConnectionResetError):
             os._exit(0)
+
+    def warn(self, text: str, *values: str) -> None:
+        """Send a warning to the worker's log, unless this is a forked child's copy."""
+        if self._socket.fileno() >= 0:
+            self.send(Warned(text, tuple(map(one_line, values))))
 
     def _receive(self) -> list[Frame]:
         descriptors: list[int] = []

@@ -3,23 +3,71 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
-from dibs.outcome import Cancelled, JobTimeout, Outcome
+from dibs.exits import FORKS, exit_child, is_from_signal
+from dibs.outcome import Cancelled, Done, JobTimeout, Outcome
 from dibs.run import Call, overtime_text
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Overdue, Start
-from dibs.worker.interrupters import ThreadInterrupter, cancel
+from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.options import TIMEOUT_PATIENCE
-from dibs.worker.watch import Watch
+from dibs.worker.watch import Interrupter, Watch
+
+_ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
 
 
 def serve_on_loop(executor: Executor) -> None:
     """Run jobs until the supervisor says stop."""
-    with executor.line.reading:  # the loop alone reads; a function on a thread must not take its frames
-        asyncio.run(_Loop(executor).serve())
+    # The loop alone reads; a function on a thread must not take its frames.
+    with executor.line.reading, asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        forks = _ForkGuard(loop)
+        serving = loop.create_task(_Loop(executor).serve())
+        serving.add_done_callback(lambda _: loop.stop())
+        while not serving.done():
+            try:
+                loop.run_forever()  # also returns when a job stops the loop
+            except (SystemExit, KeyboardInterrupt) as error:
+                # asyncio lets these escape from any task. The job that awaits the task gets the error when the loop
+                # continues. But a signal may have interrupted the loop itself, which then cannot be trusted.
+                forks.exit_if_child(error)
+                if isinstance(error, KeyboardInterrupt) or is_from_signal(error):
+                    end_with(error)
+            forks.exit_if_child(None)
+        if serving.cancelled():
+            end_with(RuntimeError(_ALL_CANCELLED))
+        serving.result()
+
+
+class _ForkGuard:
+    """Keeps a child that a coroutine has forked from running its copies of the other jobs."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._depth = FORKS.depth
+        self._task: asyncio.Task[object] | None = None
+        os.register_at_fork(before=self._note_task, after_in_child=self._stop_loop)
+
+    def exit_if_child(self, error: BaseException | None) -> None:
+        """End a forked child as the task that forked it has ended."""
+        if FORKS.depth == self._depth:
+            return
+        if self._task is not None and self._task.done() and not self._task.cancelled():
+            exit_child(self._task.exception())
+        exit_child(error or RuntimeError("A forked child cannot use its parent's event loop."))
+
+    def _note_task(self) -> None:
+        self._task = asyncio.current_task(self._loop)
+
+    def _stop_loop(self) -> None:
+        for handle in getattr(self._loop, "_ready", ()):  # `stop` alone would still run these
+            handle.cancel()
+        if self._loop.is_running():
+            self._loop.stop()
 
 
 class _Loop:
@@ -27,7 +75,7 @@ class _Loop:
         self._executor = executor
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
-        self._interrupter = ThreadInterrupter(executor.alarms)
+        self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
         self._running: set[asyncio.Task[None]] = set()
         self._coroutines: dict[int, _CoroutineWatch] = {}
         self._stop = asyncio.Event()
@@ -35,6 +83,10 @@ class _Loop:
     async def serve(self) -> None:
         await self._executor.start()
         self._loop = asyncio.get_running_loop()
+        self._serving = asyncio.current_task()
+        if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
+            self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
+        self._executor.isolation.save()
         self._line.on_cancel = self._cancel
         self._loop.add_reader(self._line.fileno(), self._read)
         await self._stop.wait()
@@ -76,6 +128,8 @@ class _Loop:
             outcome = await self._loop.run_in_executor(
                 self._threads, lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
             )
+        if not isinstance(outcome, Done) and self._serving is not None and self._serving.cancelling():
+            end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.send(Finished(start.number, outcome))
 
     async def _await(self, number: int, call: Call) -> Outcome:
@@ -85,6 +139,7 @@ class _Loop:
             self._executor.announce(number, call, timeout)
         watch = _CoroutineWatch(self._executor, number, call)
         self._coroutines[number] = watch
+        self._executor.isolation.running[watch] = call.message.task or "none"
         try:
             if number in self._line.cancelled:
                 return Cancelled()  # asked for before it began
@@ -94,6 +149,7 @@ class _Loop:
         finally:
             del self._coroutines[number]
             watch.end()
+            self._executor.isolation.end(watch)
 
     def _cancel(self) -> None:
         cancel(self._interrupter.watches, self._line.cancelled)

@@ -14,13 +14,14 @@ import sys
 import traceback
 
 from dibs.errors import DibsError
-from dibs.loading import load_app
 from dibs.outcome import clip_error
 from dibs.url import mask
 from dibs.worker.executor import Executor
 from dibs.worker.frames import Refused
+from dibs.worker.importing import import_app
+from dibs.worker.isolation import Isolation
 from dibs.worker.line import Line
-from dibs.worker.serving import serve_alone, serve_on_threads
+from dibs.worker.serving import serve
 
 #: From linux/prctl.h.
 _PR_SET_PDEATHSIG = 1
@@ -41,10 +42,8 @@ def main(descriptor: int, permits: int) -> None:
         from dibs.worker.looping import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB where nothing is async
 
         serve_on_loop(executor)
-    elif executor.slots > 1:
-        serve_on_threads(executor)
     else:
-        serve_alone(executor)
+        serve(executor)
 
 
 def _die_with_parent() -> None:
@@ -56,11 +55,11 @@ def _die_with_parent() -> None:
 def _load(line: Line) -> Executor:
     setup = line.set_up()
     try:
-        app = load_app(setup.app)
-        app.use(setup.url, may_create=True)
+        isolation = Isolation(setup.slots, line.warn)
+        app = import_app(setup.app, setup.url, line)
         for task in app.tasks.values():
             task.signature.resolve()
-        return Executor(line, app, setup.slots)
+        return Executor(line, app, setup, isolation)
     except DibsError as error:
         line.send(Refused(str(error)))
     except BaseException:  # noqa: BLE001 -- whatever the app's module raises, the supervisor must hear of it

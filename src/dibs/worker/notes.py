@@ -7,14 +7,14 @@ once. The log goes along once a second. A run that says nothing costs nothing.
 from __future__ import annotations
 
 import os
-import threading
 import time
+from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque
 from collections.abc import Sequence
 
 from dibs.ledger.life import Note, Progress
+from dibs.logformat import one_line
 from dibs.outcome import LOG_LINES
-from dibs.text import visible
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Said
 from dibs.worker.line import Line
@@ -70,7 +70,7 @@ class Notes:
             done, total, note = self._progress.pop()
         except IndexError:
             return None
-        return Progress(done, total, _one_line(note))
+        return Progress(done, total, one_line(note))
 
 
 class Teller:
@@ -83,7 +83,7 @@ class Teller:
         self._is_planned = False
         self._told = 0.0
         #: Held by the thread that makes a run's notes.
-        self.opening = threading.Lock()
+        self.opening = allocate_lock()
         #: Tasks of which was logged that they wait for other jobs.
         self.waiting: set[str] = set()
         self._is_deaf = False
@@ -91,7 +91,7 @@ class Teller:
 
     def _go_deaf(self) -> None:
         """In a process that a task forks: nobody here tells anything, and who held a lock is not here."""
-        self._is_deaf, self.opening = True, threading.Lock()
+        self._is_deaf, self.opening = True, allocate_lock()
 
     def hears(self, notes: Notes) -> bool:
         """Tell whether somebody will see to what this run says next, or nobody ever will."""
@@ -120,7 +120,3 @@ class Teller:
                 self.hear(notes)
         if told:
             self._line.send(*told)
-
-
-def _one_line(text: str) -> str:
-    return text if text.isprintable() else visible(text).replace("\n", "\\n").replace("\t", "\\t")

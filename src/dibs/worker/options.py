@@ -16,6 +16,8 @@ GRACE = 25.0
 
 #: Seconds that a run gets to end after it was asked to, as its time limit was reached.
 TIMEOUT_PATIENCE = 5.0
+#: Larger numbers are typing errors that would exhaust the machine.
+_MOST_SLOTS, _MOST_EXECUTORS = 1_000_000, 10_000
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,12 +48,20 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     max_jobs: int | None = None
     #: Where it is to be asked how it is, as `[HOST:]PORT`; None: nowhere.
     metrics: str | None = None
+    #: Log the jobs that are done, too.
+    is_verbose: bool = False
+    #: Write the log as JSON.
+    logs_json: bool = False
 
     def __post_init__(self) -> None:
         if self.slots < 1:
             raise BadOption(f"-c {self.slots}: an executor needs at least 1 slot.")
         if self.processes is not None and self.processes < 1:
             raise BadOption(f"-p {self.processes}: a worker needs at least 1 executor.")
+        if self.slots > _MOST_SLOTS:
+            raise BadOption(f"-c {self.slots}: an executor can have at most {_MOST_SLOTS:,} slots.")
+        if self.processes is not None and self.processes > _MOST_EXECUTORS:
+            raise BadOption(f"-p {self.processes}: a worker can have at most {_MOST_EXECUTORS:,} executors.")
         if not 0 <= self.grace < math.inf:
             raise BadOption(f"--grace {self.grace}: must be 0 seconds or more.")
         if self.max_jobs is not None and self.max_jobs < 1:

@@ -1,9 +1,26 @@
-"""A worker that is process 1 of a container inherits what its executors leave behind, and has to bury it."""
+"""The processes that executors leave behind. A worker that is process 1 of a container inherits and reaps them."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+
+from dibs.logformat import one_line
+
+
+def find_group(leader: int) -> dict[int, str]:
+    """Return the program names of the other living processes in a process group, by pid. Empty without /proc."""
+    found = {}
+    with suppress(OSError):
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 -- there may be thousands
+            with suppress(OSError):  # it has ended meanwhile
+                if pid != leader and os.getpgid(pid) == leader:
+                    head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(") ")
+                    if not tail.startswith("Z"):
+                        found[pid] = one_line(head.partition("(")[2])
+    return found
 
 
 def reap_orphans(own: Collection[int]) -> None:

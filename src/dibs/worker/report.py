@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
+from dibs.commands import command
+from dibs.logformat import one_line
 from dibs.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Outcome, RetryIn
 from dibs.raised import gist, raised_in
-from dibs.text import visible
+from dibs.url import mask
 
 log = logging.getLogger("dibs.worker")
 
@@ -21,7 +23,7 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
     if not isinstance(outcome, RetryIn | Dead | Cancelled):
         return
     message = delivery.message
-    fields = (_one_line(message.id), _one_line(message.task or "none"), _one_line(message.queue), message.attempt)
+    fields = (one_line(message.id), one_line(message.task or "none"), one_line(message.queue), message.attempt)
     match outcome:
         case RetryIn(message=again) if again.is_suspect and (again.attempt, again.crashes) == (
             message.attempt,
@@ -34,29 +36,42 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
                 )
         case RetryIn(delay=delay, message=next_message):
             text = "job will be tried again delay=%.1fs job=%s task=%s queue=%s attempt=%d error=%s"
-            log.warning(text, delay, *fields, _gist(message, next_message.error or ""))
+            error = next_message.error or ""
+            log.warning(text, delay, *fields, _gist(message, error), extra=_details(message, outcome, error))
         case Dead(reason=reason, error=error):
             if reason == "bad-arguments" and error.startswith("Parameter "):
                 error = error.partition(": ")[0]  # what does not fit may be quoted behind it
             text = "job set aside reason=%s job=%s task=%s queue=%s attempt=%d error=%s"
-            log.error(text, reason, *fields, _gist(message, error))
+            log.error(text, reason, *fields, _gist(message, error), extra=_details(message, outcome, error))
         case Cancelled():
             log.info("job cancelled job=%s task=%s queue=%s attempt=%d", *fields)
 
 
+def _details(message: Message, outcome: RetryIn | Dead, error: str) -> dict[str, str]:
+    """Return what follows a failure's line. Without a run, the error's traceback is that of an earlier attempt."""
+    is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
+    return {"failed_job": message.id, "traceback": mask(error).rstrip() if is_shown else ""}
+
+
+def suggest_commands(app: str, url: str | None) -> None:
+    """From now on, end each failure's entry with the command that shows the job."""
+
+    def add_command(record: logging.LogRecord) -> bool:
+        if (job := getattr(record, "failed_job", None)) is not None:
+            record.command = command("job", job, app=app, url=url)
+        return True
+
+    log.addFilter(add_command)
+
+
 def ids(deliveries: Iterable[Delivery]) -> str:
     """Return the ids of some jobs, for a log line."""
-    return ",".join(_one_line(delivery.message.id) for delivery in deliveries) or "none"
+    return ",".join(one_line(delivery.message.id) for delivery in deliveries) or "none"
 
 
 def _gist(message: Message, error: str) -> str:
     """Return what was raised, or the last line of what is said instead; of a private job no word but its name."""
     has_traceback = _TRACEBACK in error  # without one a word of the job's own might pass for a name
     if message.is_private:
-        return _one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
-    return _one_line((gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:200])
-
-
-def _one_line(text: str) -> str:
-    """Return what a stranger may have written so that it can't begin a line of the log or steer a terminal."""
-    return visible(text).replace("\n", "\\n").replace("\t", "\\t")
+        return one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
+    return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:200])

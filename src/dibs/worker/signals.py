@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import signal
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType, TracebackType
+
+
+class Stopped(BaseException):
+    """A stop signal ended a blocking call."""
 
 
 class Signals:
@@ -13,6 +19,7 @@ class Signals:
     def __init__(self) -> None:
         #: How often SIGTERM or SIGINT came; SIGHUP counts once.
         self.stops = 0
+        self._is_interrupting = False
         self._changes: list[int] = []
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
@@ -56,6 +63,21 @@ class Signals:
         changes, self._changes = self._changes, []
         return changes
 
+    @contextmanager
+    def interrupting(self) -> Iterator[None]:
+        """Raise `Stopped` in the block as soon as a stop is requested."""
+        self._is_interrupting = True
+        try:
+            self._interrupt()
+            yield
+        finally:
+            self._is_interrupting = False
+
+    def _interrupt(self) -> None:
+        if self._is_interrupting and self.stops:
+            self._is_interrupting = False
+            raise Stopped
+
     def _grow(self, number: int, frame: FrameType | None) -> None:
         del number, frame
         self._changes.append(1)
@@ -67,11 +89,13 @@ class Signals:
     def _stop(self, number: int, frame: FrameType | None) -> None:
         del number, frame
         self.stops += 1
+        self._interrupt()
 
     def _hang_up(self, number: int, frame: FrameType | None) -> None:
         """Stop, but not at once when it comes again: the shell sends one, and the system another when that ends."""
         del number, frame
         self.stops = max(self.stops, 1)
+        self._interrupt()
 
     def _ignore(self, number: int, frame: FrameType | None) -> None:
         """Exist: only a signal with a handler writes to the wake-up descriptor."""

@@ -60,6 +60,11 @@ class Slots:
         return not self._suspects and not any(child.running for child in self.children)
 
     @property
+    def has_executor(self) -> bool:
+        """Whether any executor has imported the app and is not about to end."""
+        return any(child.is_ready and not child.is_retired for child in self.children)
+
+    @property
     def free(self) -> int:
         """How many more deliveries there is room for. Suspects wait beside it, some of them at no cost to others."""
         room = sum(child.room for child in self.children if _is_open(child))

@@ -18,17 +18,19 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dibs.errors import AppNotFound, DibsError
+from dibs.outcome import Done, Outcome, Released
+from dibs.worker.activity import Activity
 from dibs.worker.cancelling import Cancelling, final
 from dibs.worker.child import Child, Death
 from dibs.worker.ending import STOP_PATIENCE, Ending, end_executors
-from dibs.worker.frames import Began, Finished, Frame, Overdue, Ready, Refused, Said, Setup, Worn
+from dibs.worker.frames import Began, Finished, Frame, Overdue, Ready, Refused, Said, Setup, Warned, Worn
 from dibs.worker.noting import Noting
 from dibs.worker.options import WorkerOptions
 from dibs.worker.orphans import reap_orphans
 from dibs.worker.pause import Pause
 from dibs.worker.report import ids
 from dibs.worker.showing import Showing
-from dibs.worker.signals import Signals
+from dibs.worker.signals import Signals, Stopped
 from dibs.worker.slots import Slots
 from dibs.worker.supply import Supply
 from dibs.worker.upkeep import Upkeep
@@ -44,6 +46,8 @@ _SILENT_PATIENCE = 2.0
 _BURST_SILENCE = 0.2
 #: Seconds that a turn waits at the most. A selector knows no more than 24 days, a job's time limit does.
 _LONGEST_WAIT = 3600.0
+#: A worker without any executor exits after this many failed attempts to start one.
+_MOST_FAILED_STARTS = 5
 
 
 class Supervisor:
@@ -66,6 +70,11 @@ class Supervisor:
         self._lost: frozenset[object] = frozenset()
         #: While executors die with nothing to do: the others go on.
         self._spawn_pause = Pause()
+        self._failed_starts = 0
+        #: What new executors connect to. The first executor fixes the location of an SQLite file.
+        self._url = options.url
+        self._activity = Activity() if options.is_verbose else None
+        self._warnings: set[Warned] = set()
         self._signals = Signals()
         self._ending = Ending(self._signals, options.grace)
         self._failure: Exception | None = None
@@ -141,7 +150,10 @@ class Supervisor:
         waits += [self._noting.patience(now), self._showing.patience(now)]
         if self._health is not None:
             self._health.turn()
+            self._health.has_executor = self._slots.has_executor
             waits.append(self._health.patience)
+        if self._activity is not None:
+            waits.append(self._activity.timeout(now))
         if self._leaving:
             waits.append(min(self._leaving.values()) - now)
         if self._options.is_burst and self._supply.is_connected:
@@ -178,10 +190,7 @@ class Supervisor:
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
             case Finished(number=number, outcome=outcome):
-                if number in child.cancelled:
-                    outcome = final(outcome)
-                self._supply.end(self._slots.finish(child, number), outcome)
-                self._noting.end(number)
+                self._on_finished(child, number, outcome)
             case Began():
                 self._upkeep.begin(child, frame)
             case Said(number=number, note=note):
@@ -190,6 +199,8 @@ class Supervisor:
                 self._on_overdue(child, number)
             case Worn():
                 self._upkeep.note_wear(child, "a thread was interrupted")
+            case Warned():
+                self._on_warned(frame)
             case Ready():
                 self._on_ready(child, frame)
             case Refused(error=error):
@@ -197,11 +208,28 @@ class Supervisor:
             case _:
                 raise TypeError(f"An executor sent a {type(frame).__name__}.")
 
+    def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
+        if number in child.cancelled:
+            outcome = final(outcome)
+        delivery = self._slots.finish(child, number)
+        self._supply.end(delivery, outcome)
+        self._noting.end(number)
+        if self._activity is not None and isinstance(outcome, Done):
+            self._activity.add(delivery.message, outcome, time.monotonic())
+
+    def _on_warned(self, warning: Warned) -> None:
+        if warning not in self._warnings:  # every executor sends the same ones
+            self._warnings.add(warning)
+            log.warning(warning.text, *warning.values)
+
     def _on_ready(self, child: Child, ready: Ready) -> None:
+        self._failed_starts = 0
         child.is_ready = True  # whatever comes of it, its start hooks have run, so that its stop hooks must
         if not self._supply.is_connected and self._failure is None:
             try:
                 self._connect(ready)
+            except Stopped:
+                return
             except DibsError as error:
                 self._fail(error)
                 return
@@ -213,8 +241,10 @@ class Supervisor:
         child.is_refused = True
         if not self._supply.is_connected:
             self._fail(AppNotFound(error))
-        else:
+        elif self._slots.has_executor:
             log.error("an executor could not be replaced; the others go on\n%s", error)
+        else:
+            log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
 
     def _on_overdue(self, child: Child, number: int) -> None:
         """Give an executor in which a run ignores its time limit nothing more; others end there in peace."""
@@ -225,9 +255,13 @@ class Supervisor:
 
     def _connect(self, ready: Ready) -> None:
         options = self._options
-        self._supply.connect(ready, options)
+        with self._signals.interrupting():
+            self._supply.connect(ready, options)
+        if ready.url.startswith("sqlite:"):
+            self._url = ready.url
         self._slots.returns = self._supply.returns
         if self._health is not None:
+            self._health.has_executor = True
             self._health.know(ready)
         log.info(
             "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
@@ -285,11 +319,11 @@ class Supervisor:
 
     def _spawn(self) -> None:
         try:
-            child = Child(Setup(self._options.app, self._options.url, self._options.slots))
+            child = Child(Setup(self._options.app, self._url, self._options.slots, self._options.logs_json))
         except OSError as error:
             if not self._supply.is_connected:
                 raise
-            self._spawn_pause.begin()
+            self._note_failed_start()
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
             return
         child.is_quarantine = self._slots.lacks_quarantine
@@ -321,7 +355,13 @@ class Supervisor:
         held = list(child.running.values())
         for number in child.running:
             self._noting.end(number)
-        for delivery, outcome in self._slots.bury(child, death):
+        runs = [child.run_of(number) for number in child.running]
+        ended = self._slots.bury(child, death)
+        judged = {delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released)}
+        for delivery, run in zip(held, runs, strict=True):
+            if delivery.receipt not in judged:
+                self._supply.interrupt(delivery, run)
+        for delivery, outcome in ended:
             self._supply.end(delivery, outcome)
         if self._ending.is_begun:
             self._supply.release(self._slots.release_suspects())
@@ -332,7 +372,21 @@ class Supervisor:
         if not child.is_ready and not self._supply.is_connected:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure
-            self._spawn_pause.begin()
+            self._note_failed_start()
+
+    def _note_failed_start(self) -> None:
+        """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
+        self._spawn_pause.begin()
+        if self._ending.is_begun or any(child.is_ready for child in self._slots.children):
+            return
+        self._failed_starts += 1
+        if self._failed_starts >= _MOST_FAILED_STARTS:
+            self._fail(
+                AppNotFound(
+                    f"No executor is left for {self._options.app}, and {self._failed_starts} in a row have failed. "
+                    "Fix the error that is logged above, then start the worker again."
+                )
+            )
 
     # The clock and the end
 
@@ -343,6 +397,8 @@ class Supervisor:
                 self._recall(child)
             self._upkeep.condemn(child, now)
         self._cancelling.wake(now)
+        if self._activity is not None:
+            self._activity.tick(now)
         for child, deadline in self._leaving.items():
             if now >= deadline:
                 child.kill()
@@ -385,6 +441,11 @@ class Supervisor:
             child.kill()
             child.reap(is_waiting=True)
             self._read(child)  # what it said before that counts
+            self._recall(child)
+            for number, delivery in child.running.items():
+                self._supply.interrupt(delivery, child.run_of(number))
+        if self._activity is not None:
+            self._activity.flush()
         held = self._slots.clear()
         if held:
             log.warning("handed back unfinished jobs=%s", ids(held))

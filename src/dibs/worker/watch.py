@@ -9,7 +9,7 @@ surrounds a run, or the next job. It comes once in a run.
 from __future__ import annotations
 
 import logging
-import threading
+from _thread import get_ident  # bound before gevent can patch it
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
@@ -111,6 +111,9 @@ class Watch:
 class FunctionWatch(Watch):
     """Surrounds a run of a plain function, on the thread that it is made on."""
 
+    #: The greenlet that runs the function, if the slots are greenlets.
+    greenlet: Any = None
+
     def __init__(
         self,
         line: Line,
@@ -124,7 +127,7 @@ class FunctionWatch(Watch):
         self._interrupter = interrupter
         self._timeout = timeout
         #: Which thread the function runs on.
-        self.thread = threading.get_ident()
+        self.thread = get_ident()
         #: Holds one thing while an interrupt may come. Taking it out is one step, so either the run closes or one
         #: interrupt comes, never both.
         self._open: list[None] = []
@@ -190,6 +193,10 @@ class FunctionWatch(Watch):
         self.sent = kind
         return kind
 
+    def reopen(self) -> None:
+        """Undo `take` without raising anything."""
+        self._open.append(None)
+
     def admit(self) -> None:
         """Open the run to an interrupt, on its own thread; one that found it closed is raised now."""
         self._open.append(None)
@@ -200,7 +207,7 @@ class FunctionWatch(Watch):
     @contextmanager
     def _masked(self) -> Iterator[None]:
         """Let no interrupt in while the executor's own work is done inside a run."""
-        if threading.get_ident() != self.thread or not self.take():
+        if get_ident() != self.thread or not self.take():
             yield  # nothing is raised on the task's other threads, and here only once
             return
         try:

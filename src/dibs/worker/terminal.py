@@ -1,0 +1,26 @@
+"""Writing to a terminal from the background.
+
+With `stty tostop`, the kernel answers such a write with SIGTTOU, unless the signal is blocked. The supervisor handles
+SIGTTOU as "one executor fewer", so Python would retry the write for ever.
+"""
+
+from __future__ import annotations
+
+import io
+import signal
+from typing import Any, TextIO
+
+
+def unstoppable(terminal: TextIO) -> TextIO:
+    """Return a stream to the same terminal whose writes never cause SIGTTOU."""
+    file = io.BufferedWriter(_Terminal(terminal.fileno(), "w", closefd=False))
+    return io.TextIOWrapper(file, terminal.encoding, terminal.errors, line_buffering=True)
+
+
+class _Terminal(io.FileIO):
+    def write(self, data: Any, /) -> int:
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+        try:
+            return super().write(data)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)

@@ -1,0 +1,1 @@
+"""What task code and operators can expect of a real worker, whatever the broker."""

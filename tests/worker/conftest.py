@@ -1,0 +1,71 @@
+"""A user's project in a temporary folder: one module of tasks, its SQLite file and its workers."""
+
+import json
+import textwrap
+
+import pytest
+
+from dibs import Dibs
+from dibs.message import Message
+from tests.workers import Worker
+
+HEAD = """\
+import asyncio, logging, os, signal, subprocess, sys, threading, time
+from pathlib import Path
+import dibs
+
+app = dibs.Dibs()
+task = app.task(retries=0)
+HOME = Path(__file__).parent
+"""
+#: The three ways in which an executor runs plain functions: what the module adds, and the worker's options.
+MODES = {
+    "main-thread": ("", ()),
+    "threads": ("", ("-c", "3")),
+    "loop": ("@task\nasync def idle(): ...\n", ("-c", "3")),
+}
+
+
+class Project:
+    """Only workers import the module, so it may do anything to its process."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.app = Dibs(f"sqlite:///{folder}/dibs.db")
+        self.app.queue("default")
+        self._options = ()
+        self._count = 0
+
+    def write(self, source, mode="main-thread", *, first=""):
+        more, self._options = MODES[mode]
+        (self.folder / "jobs.py").write_text(first + HEAD + textwrap.dedent(source) + more)
+
+    def enqueue(self, name, *args, **fields):
+        self._count += 1
+        body = json.dumps({"args": args}).encode()
+        message = Message(id=f"job-{self._count}", queue="default", task=f"jobs.{name}", body=body, **fields)
+        self.app.broker.send([message])
+        return self.app.job(message.id)
+
+    def call(self, name, *args):
+        return self.enqueue(name, *args).result(timeout=60)
+
+    def log_of(self, job):
+        return self.app.broker.ledger.job(job.id).log
+
+    def worker(self, *options, **env):
+        arguments = ("jobs:app", "-p", "1", *self._options, *options)
+        return Worker(*arguments, directory=self.folder / "logs", env={"DIBS_URL": "", **env}, cwd=self.folder)
+
+    def burst(self, *options, **env):
+        """Run what is ready and return the worker's log."""
+        with self.worker("--burst", *options, **env) as worker:
+            assert worker.wait(60) == 0
+        return worker.log
+
+
+@pytest.fixture
+def project(tmp_path):
+    made = Project(tmp_path)
+    yield made
+    made.app.close()
