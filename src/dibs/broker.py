@@ -19,6 +19,7 @@ run (see "at least once" in the docs).
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from typing import TYPE_CHECKING, Literal, Protocol
@@ -30,11 +31,14 @@ from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.message import Delivery, Message
-from dibs.outcome import DeadLetter, Outcome
+from dibs.outcome import Cause, DeadLetter, Outcome
 from dibs.selection import EVERY, Selection
 
 if TYPE_CHECKING:
     from dibs.facts import Facts
+
+#: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
+_QUICK_ANSWER = 0.02
 
 #: What can be purged.
 State = Literal["ready", "delayed"]
@@ -118,6 +122,46 @@ def are_drained(queues: Iterable[QueueInfo], names: Collection[str]) -> bool:
     return not any(info.ready or not info.consumers for info in queues if info.name in names and not info.is_paused)
 
 
+class DrainCheck:
+    """Asks whether queues are drained without blocking the caller, who must keep receiving meanwhile.
+
+    Counting many queues on a distant server takes long, and RabbitMQ deliveries that are not received go back.
+    """
+
+    def __init__(self, broker: Broker, names: Collection[str]) -> None:
+        self._broker = broker
+        self._names = names
+        self._thread: threading.Thread | None = None
+        self._answer: bool | Exception = False
+        self._is_outdated = False
+
+    def reset(self) -> None:
+        """Discard the pending answer: a job has ended since the question, and may have enqueued more."""
+        self._is_outdated = True
+
+    def poll(self) -> bool:
+        """Return True if the broker has answered that the queues are drained. Raises what `Broker.queues` raises."""
+        if self._broker.capabilities.has_atomic_settle:  # a local store, which pushes nothing
+            return are_drained(self._broker.queues(self._names), self._names)
+        if self._thread is None:
+            self._is_outdated = False
+            self._thread = threading.Thread(target=self._count, name="dibs-drain-check", daemon=True)
+            self._thread.start()
+        self._thread.join(_QUICK_ANSWER)
+        if self._thread.is_alive():
+            return False
+        self._thread = None
+        if isinstance(self._answer, Exception):
+            raise self._answer
+        return self._answer and not self._is_outdated
+
+    def _count(self) -> None:
+        try:
+            self._answer = are_drained(self._broker.queues(self._names), self._names)
+        except Exception as error:  # noqa: BLE001 -- `poll` raises it
+            self._answer = error
+
+
 def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
     """Return these names; where there are none and the broker can't list its queues, those that its ledger knows."""
     known = frozenset(names)
@@ -199,6 +243,10 @@ class Broker(Protocol):
             UnknownQueue: there is no such queue.
             BrokerBusy: somebody else was going through them all the time (RabbitMQ).
         """
+        ...
+
+    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
+        """Yield the cause of each letter that `each_dead` yields, without reading the messages where possible."""
         ...
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:

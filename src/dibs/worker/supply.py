@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from dibs.broker import Broker, Consumer, are_drained
+from dibs.broker import Broker, Consumer, DrainCheck
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
@@ -41,6 +41,7 @@ class Supply:
         self._selector = selector
         self._broker: Broker | None = None
         self._consumer: Consumer | None = None
+        self._drain_check: DrainCheck | None = None
         #: Whether the selector tells of news of it.
         self._is_heard = False
         self._outcomes: list[tuple[Delivery, Outcome]] = []
@@ -65,6 +66,8 @@ class Supply:
         """Connect to the app's broker. Raises what `consume` raises."""
         self._broker, self._consumer, self.queues = consume(ready, options)
         self.tasks = tuple(ready.tasks)
+        if options.is_burst:
+            self._drain_check = DrainCheck(self._broker, self.queues)
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
@@ -123,6 +126,8 @@ class Supply:
         if self._consumer is None or not (self._outcomes or self._interrupted) or self.pause.is_on:
             return
         outcomes, self._outcomes = self._outcomes, []
+        if self._drain_check is not None:
+            self._drain_check.reset()
         try:
             if self._interrupted:
                 self._consumer.note(self._interrupted)
@@ -192,14 +197,13 @@ class Supply:
 
     def is_drained(self) -> bool:
         """Tell whether the broker counts nothing ready in the queues that are consumed here."""
-        if self._broker is None or self._outcomes:
+        if self._drain_check is None or self._outcomes:
             return False
         try:
-            infos = self._broker.queues()
+            if not self._drain_check.poll():
+                return False
         except BrokerError as error:
             self._begin_pause(error)
-            return False
-        if not are_drained(infos, self.queues):
             return False
         # What was handed out while the broker counted is ready nowhere, but there to be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
