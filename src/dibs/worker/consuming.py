@@ -19,7 +19,8 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
         BrokerError: the broker can't be used.
     """
     names = sorted(queue.name for queue in ready.queues)
-    if unknown := sorted(set(options.queues) - set(names)):
+    chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
+    if unknown := sorted(set(chosen) - set(names)):
         raise UnknownQueue(
             f"The app knows no queue {unknown[0]!r}; it knows: {', '.join(names) or 'none'}. "
             f"Declare it in the app with app.queue({unknown[0]!r})."
@@ -36,5 +37,5 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
             "Use app.drain() in the process itself, or a broker that is shared, such as sqlite:///dibs.db."
         )
     broker.declare(ready.queues)
-    queues = options.queues or tuple(names)
+    queues = chosen or tuple(names)
     return broker, broker.consume(queues, limit=max(options.slots, MOST) * options.executors), queues
