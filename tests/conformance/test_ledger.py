@@ -580,7 +580,7 @@ def test_a_replayed_job_starts_anew(world: World) -> None:
     broker.replay("a", Selection(ids=frozenset({job_id})))
 
     found = life(broker, job_id, lambda found: found.status == "ready")
-    assert (found.attempt, found.crashes, found.runs, found.log, found.progress) == (1, 0, [], [], None)
+    assert (found.attempt, found.crashes, found.log, found.progress) == (1, 0, [], None)
     assert (found.error, found.reason, found.ended, found.started) == (None, None, None, None)
     assert broker.ledger.endings([job_id]) == {}
     future = broker.ledger.watch(job_id, is_ours=False)

@@ -62,7 +62,7 @@ def test_what_is_given_back_is_not_handed_on_from_subscription_to_subscription(w
     busy = broker.consume(["a"], limit=100 * ways)
     for way in range(1, ways + 1):
         busy.receive(100 * way)
-    until(lambda: len(subscriptions(busy)) == ways)
+        until(lambda way=way: len(subscriptions(busy)) == way)
 
     broker.send([job("a")])
     until(lambda: len(subscriptions(busy)) < ways)  # they are being ended, as nobody took it
@@ -74,12 +74,12 @@ def test_what_is_given_back_is_not_handed_on_from_subscription_to_subscription(w
     assert max(delivery.returns or 0 for delivery in others) == 1
 
 
-def test_subscriptions_that_are_asked_for_together_get_each_its_own_prefetch(world: RabbitWorld) -> None:
+def test_subscriptions_that_are_asked_for_together_add_up(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=10)
     consumer.receive(2)
     consumer.receive(3)
-    until(lambda: len(subscriptions(consumer)) == 2)
+    until(lambda: sum(consumer._intake._feeds["a"]._consumers.values()) == 3)
 
     broker.send([job("a") for _ in range(3)])
 
@@ -89,7 +89,7 @@ def test_subscriptions_that_are_asked_for_together_get_each_its_own_prefetch(wor
 def subscriptions(consumer: Consumer) -> set[str]:
     """Return those that the server has agreed to and not ended."""
     assert isinstance(consumer, RabbitConsumer)
-    lane = consumer._intake._lane
+    lane = consumer._intake._feeds["a"].lane
     return set() if lane is None else set(lane.channel.raw.consumer_tags)
 
 
@@ -324,9 +324,9 @@ def test_channels_that_are_opened_anew_leave_none_behind(world: RabbitWorld) -> 
     before = len(connection._channels)
 
     for _ in range(3):
-        lane = intake._lane
+        lane = intake._feeds["a"].lane
         break_channel(consumer)
-        until(lambda: intake._lane not in {lane, None})  # noqa: B023 -- waited for
+        until(lambda: intake._feeds["a"].lane not in {lane, None})  # noqa: B023 -- waited for
     receive_nothing(consumer)
 
     assert len(connection._channels) <= before

@@ -62,9 +62,9 @@ Loss = Callable[[Consumer, Node], None]
 def lose(consumer: Consumer, how: Loss, node: Node) -> None:
     """Have the consumer lose all that it holds, and wait until it knows."""
     assert isinstance(consumer, RabbitConsumer)
-    before = consumer._intake._lane
+    before = consumer._intake._feeds["a"].lane
     how(consumer, node)
-    until(lambda: consumer._intake._lane is not before)
+    until(lambda: consumer._intake._feeds["a"].lane is not before)
 
 
 def tend_until(consumer: Consumer, condition: Callable[[], bool]) -> None:
@@ -410,16 +410,12 @@ def test_what_a_consumer_sent_back_or_lost_itself_is_not_held_against_a_job(
     (held,) = receive(consumer, 1)
 
     assert [*seen, held.returns] == [0] * 6
-    assert isinstance(consumer, RabbitConsumer)
-    assert held.receipt.returns == 7  # as the server counts
 
 
-def test_what_others_sent_back_is_counted(world: RabbitWorld) -> None:
+def test_the_death_of_another_worker_still_counts_after_a_requeue(world: RabbitWorld) -> None:
     world.open().send([job("a")])
-    other = world.open().consume(["a"], limit=1)
-    (held,) = receive(other, 1)
-    other.settle([(held, Released())])
-    other.close()
+    with world.channel() as dying:
+        until(lambda: dying.basic_get(world.stored("a"))[0] is not None)
     consumer = world.open().consume(["a"], limit=1)
     (first,) = receive(consumer, 1)
 

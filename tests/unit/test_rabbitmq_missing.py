@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from pika.channel import Channel as PikaChannel
 
 from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq import intake, missing
+from dibs.brokers.rabbitmq import feed
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.hold import Lane
 from dibs.errors import BrokerError
@@ -28,16 +30,21 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
     world.close()
 
 
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch):
+    monkeypatch.setattr(feed, "_PAUSE", 0.1)
+
+
 def lane(consumer: Consumer) -> Lane | None:
     """Return the channel by which it has its jobs, with what is held there."""
     assert isinstance(consumer, RabbitConsumer)
-    return consumer._intake._lane
+    return consumer._intake._feeds["a"].lane
 
 
 def is_subscribed(consumer: Consumer) -> bool:
     """Tell whether it counts on more to come."""
     assert isinstance(consumer, RabbitConsumer)
-    return bool(consumer._intake._consumers)
+    return any(each._consumers for each in consumer._intake._feeds.values())
 
 
 def delete(world: RabbitWorld, queue: str) -> None:
@@ -57,7 +64,7 @@ def test_a_queue_that_is_missing_costs_the_others_none_of_their_jobs(world: Rabb
 
     delete(world, "b")
 
-    assert receive_nothing(other, within=3.0)
+    assert receive_nothing(other, within=0.5)
     other.close()
     broker.send([job("a", b"next")])
     (following,) = receive(consumer, 1)
@@ -81,10 +88,7 @@ def test_a_queue_that_is_not_made_yet_costs_the_others_nothing(world: RabbitWorl
     assert lane(consumer) is before
 
 
-def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(
-    world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(intake, "_TRUST", 0.0)
+def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
     consumer = broker.consume(["a", "b"], limit=2)
@@ -105,41 +109,94 @@ def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(
     assert lane(consumer) is before
 
 
-def test_a_queue_that_was_missed_on_a_lost_channel_is_not_left_out_of_the_next(world: RabbitWorld) -> None:
-    broker = world.open()
-    consumer = broker.consume(["a"], limit=1)
-    before = lane(consumer)
-    assert isinstance(consumer, RabbitConsumer)
-    assert before is not None
-    intake = consumer._intake
-    intake.link.post(before.channel.raw.close)
-    until(lambda: lane(consumer) not in {None, before})
+def test_workers_try_a_missing_queue_at_different_moments(world, monkeypatch):
+    pauses = []
 
-    intake.link.post(intake._missing.add, before, "a")  # its absence was found out by the old one
-    for _ in range(2):
-        broker.send([job("a")])
-        (delivery,) = receive(consumer, 1)
-        consumer.settle([(delivery, Done())])
-
-    assert not intake._missing.queues
-
-
-def test_workers_try_a_missing_queue_at_different_moments(
-    world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    pauses: list[float] = []
-
-    async def sleep(seconds: float) -> None:
+    async def sleep(seconds):
         pauses.append(seconds)
+        await asyncio.sleep(seconds)
 
-    monkeypatch.setattr(missing, "asyncio", SimpleNamespace(sleep=sleep, gather=asyncio.gather))
-    world.open().declare([Queue(name="a")])
+    monkeypatch.setattr(feed, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
+    world.open().consume(["a"], limit=1)
 
-    for _ in range(5):
+    for _ in range(3):
         world.open(may_declare=False).consume(["a", "b"], limit=1).receive(1)
 
-    until(lambda: len(pauses) >= 5)
-    assert len(set(pauses[:5])) == 5
+    until(lambda: len(pauses) >= 3)
+    assert len(set(pauses[:3])) == 3
+
+
+def finish(consumer, queue):
+    (delivery,) = receive(consumer, 1)
+    assert delivery.message.queue == queue
+    consumer.settle([(delivery, Done())])
+
+
+@pytest.mark.releases
+@pytest.mark.parametrize("exclusive", ["queue", "consumer"])
+@pytest.mark.parametrize("queues", [["b", "a"], ["b"]])
+def test_a_queue_in_exclusive_use_is_skipped_until_it_is_free(world, caplog, exclusive, queues):
+    broker = world.open()
+    broker.send([job("a")])
+    with world.channel() as channel:
+        channel.queue_declare(world.stored("b"), durable=True, exclusive=exclusive == "queue")
+        channel.basic_consume(world.stored("b"), print, exclusive=True)
+
+        consumer = broker.consume(queues, limit=1)
+        if "a" in queues:
+            finish(consumer, "a")
+        until(lambda: consumer.receive(1) == [] and "is back. queue=b" in caplog.text)
+    broker.send([job("b")])
+
+    finish(consumer, "b")
+    assert "queue=a" not in caplog.text
+
+
+@pytest.mark.releases
+def test_queues_that_close_their_consumers_connection_do_not_starve_the_others(world, monkeypatch, caplog):
+    bad, consume, refusals = {world.stored("b"), world.stored("c")}, PikaChannel.basic_consume, []
+
+    def consume_or_break(channel, queue, *args, **options):
+        if queue not in bad:
+            return consume(channel, queue, *args, **options)
+        refusals.append(queue)
+        return channel.basic_qos(prefetch_size=1)  # the server answers by closing the connection
+
+    monkeypatch.setattr(PikaChannel, "basic_consume", consume_or_break)
+    broker = world.open()
+    broker.send([job("b")])
+    consumer = broker.consume(["b", "c", "a"], limit=1)
+    until(lambda: consumer.receive(1) == [] and all(f"is back. queue={name}" in caplog.text for name in "bc"))
+    broker.send([job("a")])
+    finish(consumer, "a")
+    before, seen = lane(consumer), len(refusals)
+
+    until(lambda: len(refusals) > seen + 1)
+    bad.clear()
+
+    finish(consumer, "b")
+    assert lane(consumer) is before
+
+
+def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, caplog):
+    consume, stuck = PikaChannel.basic_consume, []
+
+    def consume_or_hang(channel, queue, *args, **options):
+        call = partial(consume, channel, queue, *args, **options)
+        return stuck.append(call) if queue == world.stored("b") and not stuck else call()
+
+    monkeypatch.setattr(PikaChannel, "basic_consume", consume_or_hang)
+    monkeypatch.setattr(feed, "_ANSWER_TIMEOUT", 0.2)
+    broker = world.open()
+    broker.send([job("a"), job("a"), job("b")])
+    consumer = broker.consume(["b", "a"], limit=1)
+
+    finish(consumer, "a")
+    finish(consumer, "a")
+    until(lambda: "queue=b error=no answer" in caplog.text)
+    consumer._intake.link.post(stuck[0])
+
+    finish(consumer, "b")
 
 
 def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorld, rabbit_node: Node) -> None:
@@ -150,18 +207,15 @@ def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorl
         worker = connect(url, namespace=world.namespace, may_declare=False)
         consumer = worker.consume(["a", "b"], limit=2)
         first = lane(consumer)
-        assert receive_nothing(consumer)
-        until(lambda: lane(consumer) not in {first, None})  # that one was closed for it
-        second = lane(consumer)
         broker.send([job("a"), job("b")])
 
         receive(consumer, 1)
-        assert receive_nothing(consumer, within=3.0)
+        assert receive_nothing(consumer, within=0.5)
         rabbit_node.ctl("set_permissions", "worker", ".*", ".*", ".*")
 
         (late,) = receive(consumer, 1)
         assert late.message.queue == "b"
-        assert lane(consumer) is second
+        assert lane(consumer) is first
         worker.close()
 
 

@@ -20,6 +20,7 @@ from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
+from tests.rabbit_releases import RELEASE
 from tests.waiting import PATIENCE, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
@@ -383,9 +384,9 @@ def test_a_worker_says_once_that_the_server_limits_running_times(
     server = broker.capabilities.server
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    lane = consumer._intake._lane
+    lane = consumer._intake._feeds["a"].lane
     break_channel(consumer)
-    until(lambda: consumer._intake._lane not in {lane, None})
+    until(lambda: consumer._intake._feeds["a"].lane not in {lane, None})
 
     said = [record for record in caplog.records if "consumer_timeout" in record.getMessage()]
 
@@ -409,3 +410,35 @@ def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld
     broker.send([job("a")])
 
     assert len(receive(consumer, 1, within=20.0)) == 1
+
+
+@pytest.mark.releases
+def test_a_long_job_leaves_its_queue_where_it_would_pin_the_log(world, monkeypatch):
+    monkeypatch.setattr(renewal, "_INTERVAL", 0.2)
+    broker = world.open()
+    broker.declare([Queue(name="foreign", type="plain-quorum")])
+    broker.send([job("a")])
+    consumer = broker.consume(["a", "foreign"], limit=2)
+    (held,) = receive(consumer, 1)
+    broker.send([job("foreign")])
+    (younger,) = receive(consumer, 1)
+
+    until(lambda: younger.receipt.lane.is_lease)
+
+    until(lambda: held.receipt.lane.is_lease == (RELEASE.version < (4, 3)))
+    assert consumer.lost() == ()
+
+
+def test_a_renewal_does_not_forget_earlier_deaths(world, monkeypatch):
+    monkeypatch.setattr(renewal, "_TTL", 300)
+    world.open().send([job("a", returns=2)])
+    consumer = world.open().consume(["a"], limit=1)
+    (held,) = receive(consumer, 1)
+    hurry(consumer)
+    until(lambda: held.receipt.lane.is_lease)
+    relax(consumer)
+
+    end_without_a_word(consumer)
+
+    (again,) = receive(world.open().consume(["a"], limit=1), 1)
+    assert again.returns == 3

@@ -34,8 +34,8 @@ class Returns(NamedTuple):
 
 #: Where the broker counts deaths of workers alone.
 OF_DEATHS = Returns(2, 1)
-#: Where it also counts what was handed back: that happens to the innocent, too, in a crowd of busy workers. RabbitMQ
-#: 4.0 takes back what was on its way when a subscription ended, so a marked one, too, may come back unseen.
+#: Where up to two returns of an unmarked job may be requeues. RabbitMQ also counts a delivery that was in flight when
+#: its subscription ended, so one return of a marked job proves nothing.
 OF_ANY_CAUSE = Returns(4, 2)
 
 #: Seconds that a suspect waits, at least and at most. A busy server takes as long as the first to confirm that it has
@@ -67,7 +67,7 @@ def judge_return(delivery: Delivery, limits: Returns) -> Outcome | None:
     if returns is None or message.is_suspect:
         return None  # on a classic queue most that come back were only handed back, and nobody counts
     if returns >= limits.suspect:
-        return RetryIn(_apart(), msgspec.structs.replace(message, is_suspect=True, due=None))
+        return RetryIn(_apart(), msgspec.structs.replace(message, is_suspect=True, returns=0, due=None))
     return None
 
 

@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.hold import Hold, Record
 from dibs.brokers.rabbitmq.intake import Intake
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.beginnings import Beginnings
-from dibs.brokers.rabbitmq.ledger.entries import Noted
+from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
 from dibs.brokers.rabbitmq.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.wire import Burial
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, ReceiptLost
@@ -98,8 +98,8 @@ class RabbitConsumer:
                 means = intake.orders.means
                 meant = {delivery.receipt: delivery for delivery in deliveries if means(delivery.message)}
                 intake.holds.cancelled |= meant
-            room = limit - len(deliveries)
-            is_short = intake.capacity < intake.limit
+            intake.room = room = limit - len(deliveries)
+            is_short = intake.can_widen
         if room > 0 and is_short:
             intake.link.post(intake.want, room)
         return deliveries
@@ -114,15 +114,20 @@ class RabbitConsumer:
         holds = self._intake.holds
         held: list[tuple[Hold, Message, Outcome]] = []
         refused: list[Delivery] = []
+        lost_runs: list[tuple[Delivery, Note]] = []
         with self._intake.bell.lock:
             for delivery, outcome in outcomes:
                 hold = delivery.receipt
                 is_lost = holds.lost.pop(hold, None) is not None
+                if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
+                    lost_runs.append((delivery, Note(interrupted=outcome.run)))
                 holds.cancelled.pop(hold, None)
                 if holds.taken.pop(hold, None) is None or (is_lost and hold.key is None):
                     refused.append(delivery)
                 else:
                     held.append((hold, delivery.message, outcome))
+        if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
+            self.note(lost_runs)
         if held:
             self._settle(held)
         if refused:
@@ -173,7 +178,7 @@ class RabbitConsumer:
         self._check_process()
         if self._has_ledger and notes:
             now = now_ms()
-            self._intake.write([_noted(delivery.message, note, now) for delivery, note in notes])
+            self._intake.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
 
     def show(self, snapshot: Snapshot) -> None:
         """Have others see how this worker is, should they ask, and the ledger what has been running for long."""
@@ -234,6 +239,8 @@ class RabbitConsumer:
             raise DibsError("This consumer is closed.")
 
 
-def _noted(message: Message, note: Note, now: int) -> Noted:
+def _noted(message: Message, note: Note, worker: str, now: int) -> Noted | Interrupted:
+    if note.interrupted is not None:
+        return entries.interrupted(message, note.interrupted, worker, now)
     progress = None if note.progress is None else msgspec.json.encode(note.progress)
     return Noted(message.id, now, progress, None if message.is_private else note.log)

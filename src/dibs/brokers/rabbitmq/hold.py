@@ -38,6 +38,8 @@ class Record(msgspec.Struct, frozen=True):
     burial: Burial | None = None
     #: What was received, where that is another message than the one to be published.
     original: Message | None = None
+    #: If it cannot be published, the delivery is requeued instead.
+    is_optional: bool = False
 
     def flight(self, names: Names) -> Flight:
         """Return it ready to be handed over."""
@@ -50,6 +52,7 @@ class Hold:
     """One message in hand. Without a lane it is lost, at present or for ever, or let go of."""
 
     __slots__ = (
+        "carried",
         "entry",
         "is_over",
         "key",
@@ -71,6 +74,8 @@ class Hold:
         #: How often it came back before, as the server counts, and how many of these are this consumer's own doing.
         self.returns: int | None = 0
         self.own_returns = 0
+        #: The returns that a copy carries, because the server counts a copy from 0.
+        self.carried = 0
         #: Its outcome is known.
         self.is_over = False
         #: What is to be stored before it is let go of.

@@ -5,6 +5,7 @@ On the consumer's I/O thread. What the owner's thread shares stands behind `lock
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 
@@ -16,7 +17,7 @@ from dibs.brokers.rabbitmq.hold import Hold, Key, Lane, Record
 from dibs.brokers.rabbitmq.ledger.outcomes import Outcomes
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.records import Records
-from dibs.brokers.rabbitmq.returns import Returns
+from dibs.brokers.rabbitmq.returns import Returns, copy_of
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.message import Delivery, Message
 
@@ -42,7 +43,7 @@ class Holds:
         self.lanes: list[Lane] = []
         self.expected = Expected(memory)
         self.returns = Returns()
-        self.records = Records(names, publisher, self._on_stored)
+        self.records = Records(names, publisher, self._on_stored, self._on_skipped)
         self.outcomes = Outcomes(publisher, self._acknowledge, lambda: sum(len(lane.open) for lane in self.lanes))
         #: What the owner has and has not settled.
         self.taken: dict[Hold, Delivery] = {}
@@ -78,19 +79,20 @@ class Holds:
     def give_back(self, released: Iterable[tuple[Hold, Message]]) -> None:
         """Have messages handed out again.
 
-        A return counts as a death of a suspect's worker, and what is in a lease queue takes its time to get out of
-        it: these are published again instead.
+        A copy is published if a requeue could be mistaken for a death, or would leave the message in a lease queue.
         """
         returned: dict[Lane, list[Hold]] = {}
         for hold, message in released:
             lane = hold.lane
             if message.is_suspect or (lane is not None and lane.is_lease):
-                self.settle((), [(hold, Record(message))])
+                self.settle((), [(hold, Record(copy_of(hold, message)))])
             elif lane is None:
                 self.expected.forget(hold)
-            else:
-                self.returns.leave(hold)
+            elif self.returns.can_requeue(hold, message):
+                self.returns.leave(hold, is_requeue=True)
                 returned.setdefault(lane, []).append(hold)
+            else:
+                self.settle((), [(hold, Record(copy_of(hold, message), is_optional=True))])
         for lane, holds in returned.items():
             lane.give_back(holds)
 
@@ -180,10 +182,10 @@ class Holds:
     async def close(self) -> None:
         """Give back all that is held."""
         self.records.give_up()
-        for lane in tuple(self.lanes):
-            if lane.channel.is_open:
-                lane.channel.raw.basic_nack(0, multiple=True, requeue=True)
-                await lane.channel.close()
+        channels = [lane.channel for lane in self.lanes if lane.channel.is_open]
+        for channel in channels:
+            channel.raw.basic_nack(0, multiple=True, requeue=True)
+        await asyncio.gather(*(channel.close() for channel in channels))
 
     def _end(self, holds: Iterable[Hold]) -> None:
         """Let go of what is over, behind what the ledger is told of it. What is lost waits until it comes again."""
@@ -217,6 +219,11 @@ class Holds:
     def _on_stored(self, hold: Hold) -> None:
         if hold.lane is not None:
             self._end([hold])
+
+    def _on_skipped(self, hold: Hold) -> None:
+        if hold.lane is not None:
+            self.returns.leave(hold, is_requeue=True)
+            hold.lane.give_back([hold])
 
     def _expect_acknowledged(self, lane: Lane) -> None:
         for key in lane.acknowledged:

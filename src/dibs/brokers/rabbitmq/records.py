@@ -21,15 +21,25 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds before a refused record is tried again: doubles from the first to the second.
 _PAUSE, _LONGEST_PAUSE = 1.0, 60.0
+#: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
+_PATIENCE = 2.0
 
 
 class Records:
     """Those of one consumer."""
 
-    def __init__(self, names: Names, publisher: Callable[[], Publisher], on_stored: Callable[[Hold], None]) -> None:
+    def __init__(
+        self,
+        names: Names,
+        publisher: Callable[[], Publisher],
+        on_stored: Callable[[Hold], None],
+        on_skipped: Callable[[Hold], None],
+    ) -> None:
         self._names = names
         self._publisher = publisher
         self._on_stored = on_stored
+        #: Is called for an optional record that cannot be published.
+        self._on_skipped = on_skipped
         #: In hand, and not let go of before their record is stored.
         self._waiting: set[Hold] = set()
         #: Those of them that were refused, with how often.
@@ -52,6 +62,14 @@ class Records:
         publisher, flight = self._publisher(), hold.record.flight(self._names)
         self._underway[hold] = publisher, flight
         publisher.link.post(publisher.submit, flight, come_back(self._on_over, hold))
+        if hold.record.is_optional:
+            asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
+
+    def _recall_overdue(self, hold: Hold) -> None:
+        if hold in self._underway:
+            publisher, flight = self._underway[hold]
+            publisher.link.post(_recall_unsent, publisher, flight, come_back(self._on_over, hold))
+            asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
 
     def suspend(self, hold: Hold) -> None:
         """Store nothing of what is lost until it comes again: others may have it by then.
@@ -84,6 +102,9 @@ class Records:
             hold.record = None
             self._done_waiting(hold)
             self._on_stored(hold)
+        elif hold in self._waiting and hold.record is not None and hold.record.is_optional:
+            self._done_waiting(hold)
+            self._on_skipped(hold)
         elif hold in self._waiting:
             self._on_refused(hold, flight)
 

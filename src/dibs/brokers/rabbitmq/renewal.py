@@ -5,6 +5,9 @@ later ones do for queues that lack dibs' arguments. The copy goes to a queue tha
 original is acknowledged when the copy is in hand, and the delivery stays what it was. Should this worker die, the
 copy's time there is over at once and it goes back to the queue it came from. That time is short, so copies are not
 fetched when all are stored, which takes a slow line long: each is pushed here as soon as it is.
+
+Renewal also bounds the server's disk use: before 4.3, a quorum queue keeps its whole log from the oldest
+unacknowledged message on.
 """
 
 from __future__ import annotations
@@ -28,7 +31,8 @@ from dibs.brokers.rabbitmq.hold import Hold, Lane, key_of
 from dibs.brokers.rabbitmq.holds import Holds
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.records import come_back
-from dibs.brokers.rabbitmq.topology import LONG_RUN, QUORUM, Topology
+from dibs.brokers.rabbitmq.returns import copy_of
+from dibs.brokers.rabbitmq.topology import LONG_RUN, QUORUM, Topology, release_of
 from dibs.errors import DibsError
 from dibs.message import Message
 
@@ -78,13 +82,15 @@ class Renewal:
         if self._connection is None and _is_old(connection):
             _log.info(
                 "This RabbitMQ takes jobs away that run longer than its consumer_timeout, so they are renewed every "
-                "%.0f min; with consumer_timeout = 31536000000 in its rabbitmq.conf that ends. broker=%s",
+                "%.0f min. consumer_timeout = 31536000000 in its rabbitmq.conf lifts the limit. broker=%s",
                 self.interval / 60,
                 self._location,
             )
         self._connection = connection
         if _is_old(connection):
-            self._is_needed = self._is_needed_again = True
+            self._is_needed_again = True
+        if release_of(connection) < (4, 3):
+            self._is_needed = True
         self._is_refused = False
         self._look_again()
 
@@ -211,7 +217,7 @@ class Renewal:
         letters = []
         for index, (hold, message) in enumerate(due):
             put = f"{nonce}-{index}"
-            header = wire.encode(message, put)
+            header = wire.encode(copy_of(hold, message), put)
             letters.append(Letter(exchange, self._lease(message.queue), header, message.body, message.id))
             self._holds.expected.expect(key_of(message, put), hold)
         return Flight(letters, nonce=nonce, queues=frozenset())
@@ -277,9 +283,9 @@ class Renewal:
     def _refuse(self, error: Exception) -> None:
         self._is_refused = True
         _log.warning(
-            "The hold on long jobs can't be renewed: what runs longer than the server's consumer_timeout (30 min "
-            "unless set otherwise) will run again. Set consumer_timeout = 31536000000 in its rabbitmq.conf, or allow "
-            "this user to declare queues named %s. error=%s",
+            "The hold on long jobs can't be renewed. Allow this user to declare queues named %s. Otherwise a long "
+            "job keeps its queue from freeing disk space before RabbitMQ 4.3, and may run again after 30 min unless "
+            "rabbitmq.conf has consumer_timeout = 31536000000. error=%s",
             self._topology.names.lease("*", "*"),
             faults.text_of(error),
         )
@@ -290,5 +296,4 @@ class Renewal:
 
 def _is_old(connection: Connection) -> bool:
     """Tell whether the server ignores the consumer timeout that a queue is declared with."""
-    version = str((connection.server_properties or {}).get("version", "0"))
-    return [int(part) for part in re.findall(r"\d+", version)[:2]] < [3, 12]
+    return release_of(connection) < (3, 12)

@@ -1,8 +1,8 @@
-"""How often messages came back because this very consumer sent them back, or lost the channel by which it had them.
+"""Separates the returns of a message that mean a worker's death from those that dibs caused itself.
 
-A quorum queue counts every return alike, and one that comes back again and again is taken for a killer of workers
-(`dibs.worker.crashes`). The consumer knows of its own returns that nobody died of them, so it takes them off. Of
-those of others it knows nothing; hence the patience there.
+Before RabbitMQ 4.3 a quorum queue counts both alike. A high count makes a job a suspect (`dibs.worker.crashes`), and
+at the queue's delivery limit the server drops it. So a consumer subtracts its own returns, and no consumer requeues a
+message beyond `_REQUEUES`: it publishes a copy instead, whose count starts at 0.
 """
 
 from __future__ import annotations
@@ -14,39 +14,52 @@ from dibs.message import Message
 
 #: How many messages to remember that have left and not come again; others have them, or they wait in a long queue.
 _MEMORY = 10_000
+#: The highest count that requeues may cause. Not 0, because a requeued message keeps its place and a copy does not.
+_REQUEUES = 2
 
 
 class Returns:
     """On the consumer's I/O thread."""
 
     def __init__(self) -> None:
-        #: What the server had counted, and how much of it was this consumer's own.
-        self._left: dict[Key, tuple[int, int]] = {}
+        self.counts_requeues = True
+        #: How many of the counted returns this consumer caused.
+        self._left: dict[Key, int] = {}
 
-    def leave(self, hold: Hold) -> None:
+    def can_requeue(self, hold: Hold, message: Message) -> bool:
+        """Tell whether a requeue is harmless. Every return of a copy that carries returns is read as a death."""
+        return not self.counts_requeues or (not message.returns and (hold.returns or 0) < _REQUEUES)
+
+    def leave(self, hold: Hold, *, is_requeue: bool = False) -> None:
         """Remember a message that goes back. The one that left first is forgotten beyond the limit."""
         if hold.key is None or hold.returns is None:
             return
-        self._left[hold.key] = (hold.returns, hold.own_returns)
+        self._left[hold.key] = hold.own_returns + (self.counts_requeues or not is_requeue)
         if len(self._left) > _MEMORY:
             del self._left[next(iter(self._left))]
 
     def arrive(self, hold: Hold, returns: int | None) -> int | None:
         """Note what the server counts of a message that has come; return how much of it others are to blame for."""
-        if returns and hold.key is not None and (left := self._left.pop(hold.key, None)) is not None:
-            counted, own = left
-            # From 4.3 on the server does not count what was handed back.
-            hold.own_returns = own + min(1, max(0, returns - counted))
+        if hold.key is not None:
+            hold.own_returns = min(self._left.pop(hold.key, 0), returns or 0)
         hold.returns = returns
         return None if returns is None else max(0, returns - hold.own_returns)
 
 
-def add_earlier(message: Message, returns: int | None) -> tuple[Message, int | None]:
-    """Add to a suspect's returns those before it was published again; the message takes the sum along.
+def add_earlier(hold: Hold, message: Message, returns: int | None) -> tuple[Message, int | None]:
+    """Add the returns from before the message was last published, and note how many a copy must carry."""
+    hold.carried = message.returns
+    if returns is None:
+        return message, None
+    if message.is_suspect or message.returns:
+        hold.carried = returns = returns + message.returns
+    elif returns:
+        # The first returns may have been requeues. They count as one, which marks the copy: if every copy forgot
+        # them, busy workers could hide a job that kills workers for ever.
+        hold.carried = 1 + max(0, returns - _REQUEUES)
+    return copy_of(hold, message) if message.is_suspect else message, returns
 
-    The server counts anew what is published, and a suspect is, whenever it is put off for another one.
-    """
-    if not message.is_suspect or returns is None:
-        return message, returns
-    returns += message.returns
-    return msgspec.structs.replace(message, returns=returns), returns
+
+def copy_of(hold: Hold, message: Message) -> Message:
+    """Return the message to publish in place of a held one."""
+    return msgspec.structs.replace(message, returns=hold.carried)

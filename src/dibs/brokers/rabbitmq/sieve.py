@@ -91,6 +91,7 @@ class Sieve:
         taps, unpack = self._taps, FRAME.unpack_from
         offset, size = 0, len(buffer)
         others: list[bytes] = []
+        fed: dict[Tap, None] = {}
         while size - offset >= 7:
             kind, channel, length = unpack(buffer, offset)
             end = offset + length + 8
@@ -101,15 +102,17 @@ class Sieve:
                 others.append(buffer[offset:end])
             elif kind == _BODY:
                 tap.add(buffer[offset + 7 : end - 1])
+                fed[tap] = None
             elif kind == _HEADER:
                 tap.begin(buffer[offset + 7 : end - 1])
+                fed[tap] = None
             elif buffer[offset + 7 : offset + 11] == _DELIVER:
                 tap.method = buffer[offset + 11 : end - 1]
             else:
                 others.append(buffer[offset:end])
             offset = end
         self._rest = buffer[offset:]
-        for tap in tuple(taps.values()):
+        for tap in fed:
             tap.hand_on()
         if not taps:  # what is left need not come this way
             self._connection.sieve = None
