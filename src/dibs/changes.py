@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -39,18 +39,23 @@ def find_change(value: Any, root: shapes.Type) -> str | None:
         value, shape = pending.pop()
         change = None
         if _is_open(shape):
-            change = _find_in_json([value])
+            change = codec.find_non_json([value])
         elif isinstance(shape, shapes.DictType) and isinstance(value, dict):
-            change = _find_in_keys(value) if _is_open(shape.key_type) else None
+            change = codec.find_non_json([dict.fromkeys(value)]) if _is_open(shape.key_type) else None
             if _is_open(shape.value_type):
-                change = change or _find_in_json(value.values())
+                change = change or codec.find_non_json([*value.values()])
             else:
                 pending += [(item, shape.value_type) for item in value.values()]
         elif type(value) not in codec.SCALARS:
             pending += _inner_values(value, shape)
         if change:
-            return change
+            return _describe(*change)
     return None
+
+
+def _describe(value: Any, role: str) -> str:
+    arriving = type(codec.decode(codec.ENCODER.encode(value))) if role == "value" else str
+    return f"a {role} of type {type(value).__name__} will arrive as {arriving.__name__}"
 
 
 def _is_open(shape: shapes.Type) -> bool:
@@ -80,29 +85,3 @@ def _inner_values(value: Any, shape: shapes.Type) -> Iterable[tuple[Any, shapes.
     if isinstance(shape, _RECORDS) and getattr(shape.cls, "__origin__", shape.cls) in type(value).__mro__:
         return [(getattr(value, field.name, None), field.type) for field in shape.fields]
     return ()
-
-
-def _find_in_json(values: Collection[Any]) -> str | None:
-    pending = [values]
-    while pending:
-        for value in pending.pop():
-            kind = type(value)
-            if kind in codec.SCALARS:
-                continue
-            if kind is list:
-                pending.append(value)
-            elif kind is dict:
-                if change := _find_in_keys(value):
-                    return change
-                pending.append(value.values())
-            elif kind is not msgspec.Raw and value is not msgspec.UNSET:
-                arriving = type(codec.decode(codec.ENCODER.encode(value)))
-                return f"a value of type {kind.__name__} will arrive as {arriving.__name__}"
-    return None
-
-
-def _find_in_keys(value: dict[Any, Any]) -> str | None:
-    for key in value:
-        if type(key) is not str:
-            return f"a dict key of type {type(key).__name__} will arrive as str"
-    return None

@@ -8,7 +8,7 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -101,7 +101,7 @@ def _to_json(value: Any) -> Any:
 def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
     """Return the error for a type that cannot be sent. Takes names only: reading an attribute may run a query."""
     text = f"type {kind.__qualname__} has no JSON form"
-    if not _ORM_ATTRIBUTES.isdisjoint(attributes):
+    if not _ORM_ATTRIBUTES.isdisjoint(attributes) or kind.__module__.startswith("sqlalchemy."):
         text += ". For a database object, pass its id and load the object in the task"
     return TypeError(text)
 
@@ -131,6 +131,24 @@ def one_line(error: Exception) -> str:
     if isinstance(error, RecursionError):
         return "the value contains itself or is nested too deeply"
     return " ".join(str(error).split()).removesuffix(".") or type(error).__name__
+
+
+def find_non_json(pending: list[Any]) -> tuple[Any, Literal["value", "dict key"]] | None:
+    """Return a part of these encodable values that only an annotation can restore. Extends the list."""
+    for value in pending:
+        kind = type(value)
+        if kind in SCALARS:
+            continue
+        if kind is dict:
+            for key in value:
+                if type(key) is not str:
+                    return key, "dict key"
+            pending += value.values()
+        elif kind is list:
+            pending += value
+        elif kind is not msgspec.Raw and value is not msgspec.UNSET:
+            return value, "value"
+    return None
 
 
 def contains_nan(value: Any) -> bool:

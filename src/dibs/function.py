@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from dibs import habits, notices, textual
-from dibs.codec import ENCODER, SCALARS, contains_nan, no_json_form, one_line
+from dibs.codec import ENCODER, SCALARS, contains_nan, find_non_json, no_json_form, one_line
 from dibs.errors import BadArguments, BadTask
 from dibs.module import MAIN, name_program
 
@@ -82,13 +82,15 @@ class Signature:
             raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
         if has_nan:
             self._blame(self._bind(args, kwargs))
-        if kwargs or tuple(map(type, args)) != self._sure_types:
-            if self._read_at_once(body) is None:
+        types = tuple(map(type, args))
+        if kwargs or types != self._sure_types:
+            is_flat = not kwargs and SCALARS.issuperset(types)
+            if not (is_flat and self._is_untyped) and self._read_at_once(body) is None:
                 try:
                     self._decode_values(body)
                 except Unreadable as error:
                     raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
-            if self._loose and (kwargs or not SCALARS.issuperset(map(type, args))):
+            if not is_flat and self._loose and find_non_json([*args, kwargs]):
                 self._warn_of_changes(args, kwargs)
         return body
 
@@ -101,6 +103,10 @@ class Signature:
                     "as in `when: datetime` or `amounts: dict[int, Decimal]`."
                 )
                 self._loose.pop(name, None)
+
+    @functools.cached_property
+    def _is_untyped(self) -> bool:
+        return all(decoder.type is Any for decoder in self._decoders.values())
 
     @functools.cached_property
     def _loose(self) -> dict[str, Callable[[Any], str | None]]:

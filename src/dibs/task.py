@@ -204,7 +204,7 @@ class Task(Generic[P, C, R]):
         Raises:
             BadArguments: the call doesn't fit the function, or a value has no JSON form.
         """
-        return Prepared(self._to_message(args, kwargs))
+        return Prepared(self.options.fill(self._blank, self.signature.encode(args, kwargs)))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Hand a call over. When this returns, it is stored for good (P1).
@@ -213,7 +213,7 @@ class Task(Generic[P, C, R]):
             BadArguments: the call doesn't fit the function, or a value has no JSON form.
             BrokerError: it was not stored, or (`HandoverUncertain`) nobody knows.
         """
-        return self._hand_over((self._to_message(args, kwargs),))[0]
+        return self._hand_over((self.options.fill(self._blank, self.signature.encode(args, kwargs)),))[0]
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Hand a call over without blocking the event loop. See `enqueue`."""
@@ -253,9 +253,6 @@ class Task(Generic[P, C, R]):
         copied.options = replace(self.options, **changed)
         copied._blank = copied._make_blank()
         return copied
-
-    def _to_message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
-        return self.options.fill(self._blank, self.signature.encode(args, kwargs))
 
     def _make_blank(self) -> Message:
         return self.options.make_blank(content_type="application/json", task=self.name)

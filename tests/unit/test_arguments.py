@@ -144,6 +144,13 @@ def test_the_error_for_an_orm_object_suggests_its_id(app, mark):
         echo_task(app, None).enqueue([user])
 
 
+def test_the_error_for_a_row_of_sqlalchemy_suggests_its_id(app):
+    row = type("Row", (), {"__module__": "sqlalchemy.engine.row"})()
+
+    with pytest.raises(BadArguments, match="pass its id"):
+        echo_task(app, None).enqueue(row)
+
+
 def test_very_deep_json_is_one_line_as_an_argument_and_as_a_result(app):
     deep = msgspec.Raw(b"[" * 500_000 + b"]" * 500_000)
     job = app.task(name="deep")(lambda: deep).enqueue()
