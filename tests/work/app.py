@@ -15,6 +15,12 @@ def nothing(number: int) -> None:
     """Do nothing."""
 
 
+@app.task
+def marked(number: int) -> None:
+    """Show in a trace, as a system call that dibs does not use."""
+    os.getresuid()
+
+
 if __name__ == "__main__":
     how, count = sys.argv[1], int(sys.argv[2])
     if how == "one":

@@ -11,6 +11,8 @@ from tests.worlds import World
 PRODUCER = [sys.executable, "-m", "tests.work.app"]
 #: It ends when nothing waits any more.
 WORKER = [sys.executable, "-m", "dibs", "worker", "tests.work.app:app", "--burst", "-p", "1", "-c", "1"]
+#: To be followed by a role.
+WATCHED = [sys.executable, "-m", "tests.work.watched"]
 
 
 def environment(world: World, namespace: str) -> dict[str, str]:

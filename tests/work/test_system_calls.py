@@ -10,7 +10,7 @@ from typing import NamedTuple
 import pytest
 
 from dibs.message import new_id
-from tests.work.programs import PRODUCER, WORKER, environment
+from tests.work.programs import PRODUCER, WATCHED, environment
 from tests.workers import ROOT
 from tests.worlds import World
 
@@ -46,7 +46,7 @@ class Bench:
             subprocess.run(
                 [*PRODUCER, "many", str(count)], env=environment(self._world, namespace), cwd=ROOT, check=True
             )
-            counted.append(self._count(WORKER, namespace))
+            counted.append(self._count([*WATCHED, "batches"], namespace))
         return _difference(*counted, jobs=many - few)
 
     def _count(self, command: list[str], namespace: str) -> Counter[str]:
@@ -92,8 +92,7 @@ def test_jobs_handed_over_together_cost_a_call_for_several(bench: Bench) -> None
 
 def test_a_job_costs_a_busy_worker_a_few_calls_and_no_wait_for_the_disk(bench: Bench) -> None:
     # 4.0 calls on SQLite, 3.6 on RabbitMQ, 1.0 and 1.5 of them messages. One of these is the executor's word that it
-    # is done, which must not wait for what the next job takes. Up to 28 and 6.6 were seen where others kept the
-    # machine busy, as batches are small then: `make test` tries this one alone if it must.
+    # is done, which must not wait for what the next job takes.
     cost = bench.cost_of_working_off(1000, 4000)
 
     assert cost.syncs < 0.05
