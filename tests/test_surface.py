@@ -14,6 +14,7 @@ import pytest
 import dibs
 from dibs import errors
 from dibs.message import Delivery
+from tests.interface import interface
 
 DOCS = Path(__file__).parent.parent / "docs" / "reference"
 #: What a program that only imports dibs must not pay for.
@@ -43,6 +44,17 @@ def documented() -> set[str]:
 
 def test_the_reference_lists_exactly_the_public_names() -> None:
     assert documented() == set(dibs.__all__)
+
+
+def test_the_interface_is_the_listed_one() -> None:
+    listed = set(Path(__file__).with_name("interface.txt").read_text().splitlines())
+
+    found = set(interface())
+
+    assert listed - found == set(), "Programs that were written for an earlier version need these."
+    assert found - listed == set(), (
+        "If these are meant to be permanent: python -m tests.interface > tests/interface.txt"
+    )
 
 
 def test_all_lists_exactly_what_is_there_in_order() -> None:

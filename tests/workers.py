@@ -17,15 +17,17 @@ ROOT = Path(__file__).parent.parent
 class Worker:
     """One `dibs worker`. Its log goes to a file; what is left of it at the end is killed."""
 
-    def __init__(self, *arguments: str, directory: Path, env: dict[str, str], cwd: Path = ROOT) -> None:
+    def __init__(
+        self, *arguments: str, directory: Path, env: dict[str, str], cwd: Path = ROOT, python: str = sys.executable
+    ) -> None:
         directory.mkdir(exist_ok=True)
         self._log = directory / f"worker-{len(list(directory.iterdir()))}.log"
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "dibs", "worker", *arguments],
+                [python, "-m", "dibs", "worker", *arguments],
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env={**os.environ, **env, "PYTHONUNBUFFERED": "1"},
+                env={**os.environ, **env},
                 cwd=cwd,
             )
 

@@ -1,0 +1,112 @@
+"""The released version and this one on the same broker: an upgrade, both side by side, and a rollback.
+
+`make test-compat` installs the released version from the git history. A new feature adds its steps here.
+"""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+from dibs.message import new_id
+from tests.evidence import events
+from tests.waiting import until
+from tests.workers import ROOT, Worker
+
+APP = "tests.compat.program:app"
+PYTHONS = {"old": str(ROOT / ".releases/dibs/bin/python"), "new": sys.executable}
+RESULTS = [2026] * 80 + [None] * 10
+
+
+class Version:
+    """The programs of one version of dibs."""
+
+    def __init__(self, name, folder, variables):
+        self._python = PYTHONS[name]
+        self._folder = folder
+        self._env = os.environ | variables | {"DIBS_TEST_VERSION": name, "DIBS_TEST_FOLDER": str(folder)}
+
+    def python(self, *arguments):
+        command = [self._python, *arguments]
+        return subprocess.run(command, env=self._env, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    def dibs(self, *arguments):
+        return self.python("-m", "dibs", *arguments)
+
+    def step(self, *arguments):
+        return json.loads(self.python("-m", "tests.compat.program", *arguments))
+
+    @contextmanager
+    def worker(self):
+        with Worker(APP, "-p", "1", directory=self._folder / "logs", env=self._env, python=self._python) as worker:
+            yield worker.wait_ready()
+            worker.signal(signal.SIGTERM)
+            assert worker.wait() == 0
+
+
+@pytest.fixture
+def versions(shared_world, tmp_path):
+    variables = {"DIBS_URL": shared_world.url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": f"t{new_id()[-12:]}"}
+    return {name: Version(name, tmp_path, variables) for name in PYTHONS}
+
+
+def finished(folder, version=None):
+    return sorted(event.key for event in events(folder / "evidence.tsv", version))
+
+
+def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path):
+    old = Version("old", tmp_path, {})
+
+    released = old.python("-m", "tests.interface").splitlines()
+
+    assert "site-packages" in old.python("-c", "import dibs; print(dibs.__file__)")
+    assert set(released) - set((ROOT / "tests/interface.txt").read_text().splitlines()) == set()
+
+
+@pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
+def test_one_version_reads_and_finishes_what_the_other_stored(versions, tmp_path, first, second):
+    writer, reader = versions[first], versions[second]
+    ended = ["done", "dead", "cancelled"]
+    writer.step("store_ended")
+    writer.dibs("worker", APP, "-p", "1", "--burst")
+    writer.dibs("pause", "held")
+    writer.step("store_waiting")
+    assert writer.step("statuses", *ended) == ended
+
+    assert reader.step("statuses", *ended, "ready", "tomorrow") == [*ended, "ready", "delayed"]
+    assert reader.dibs("result", "done") == "2026\n"
+    assert "ValueError: not fixed" in reader.dibs("dead", "show", "dead")
+    with reader.worker():
+        until(lambda: len(finished(tmp_path, second)) >= 3)
+        assert finished(tmp_path, second) == ["delayed", "plain", "ready"]
+        (tmp_path / "fixed").touch()
+        reader.dibs("dead", "replay", "dead", "--yes")
+        reader.dibs("resume", "held")
+        until(lambda: len(finished(tmp_path, second)) >= 5)
+
+    assert finished(tmp_path) == ["dead", "delayed", "done", "paused", "plain", "ready"]
+    for version in (reader, writer):
+        assert version.step("statuses", "dead", "delayed", "paused", "withdrawn") == [*["done"] * 3, "cancelled"]
+        assert "done" in version.dibs("job", "dead")
+
+
+def test_both_versions_work_side_by_side_and_then_the_old_one_alone(versions, tmp_path):
+    old, new = versions["old"], versions["new"]
+
+    with old.worker(), new.worker(), ThreadPoolExecutor() as pool:
+        results = list(pool.map(lambda name: versions[name].step("produce", name), versions))
+        until(lambda: len(finished(tmp_path)) >= 200)
+        until(lambda: [len(json.loads(each.dibs("workers", "--json"))) for each in (old, new)] == [2, 2])
+    pairs = {(worker, key.partition("-")[0]) for worker in versions for key in finished(tmp_path, worker)}
+    with old.worker():
+        results.append(old.step("produce", "alone"))
+        until(lambda: len(finished(tmp_path)) >= 300)
+
+    assert results == [RESULTS] * 3
+    assert pairs == {(worker, producer) for worker in versions for producer in versions}
+    assert finished(tmp_path) == sorted(f"{name}-{number}" for name in (*versions, "alone") for number in range(100))

@@ -1,0 +1,83 @@
+"""Lists the public interface, one fact a line: `python -m tests.interface > tests/interface.txt`.
+
+An addition adds lines and changes none. The released version runs this file too.
+"""
+
+import argparse
+import inspect
+import re
+
+import dibs
+from dibs.cli.main import _parser
+from dibs.dashboard import dashboard
+from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.tally import Tally
+from dibs.otel import instrument
+from dibs.worker import health, probes
+
+
+def interface():
+    return sorted({*_names(), *_flags("dibs", _parser()), *_routes(), *_metrics()})
+
+
+def _names():
+    yield from _function("dibs.dashboard.dashboard", dashboard)
+    yield from _function("dibs.otel.instrument", instrument)
+    for name in dibs.__all__:
+        value = getattr(dibs, name)
+        yield f"name dibs.{name}"
+        if inspect.isclass(value):
+            yield from _class(f"dibs.{name}", value)
+        elif inspect.isfunction(value):
+            yield from _function(f"dibs.{name}", value)
+
+
+def _class(name, kind):
+    for base in kind.__mro__:
+        if base is not kind and issubclass(base, BaseException):
+            yield f"base {name} {base.__name__}"
+        if not base.__module__.startswith("dibs."):
+            continue
+        for member in vars(base):
+            value = getattr(kind, member, None)
+            if member == "__init__" and inspect.isfunction(value) and kind is not dibs.Task:  # only dibs makes tasks
+                yield from _function(name, value)
+            elif not member.startswith("_"):
+                yield f"name {name}.{member}"
+                if inspect.isfunction(value):
+                    yield from _function(f"{name}.{member}", value)
+
+
+def _function(name, function):
+    parameters = [each for each in inspect.signature(function).parameters.values() if each.name != "self"]
+    for position, each in enumerate(parameters, 1):
+        place = f" at {position}" if each.kind < each.VAR_POSITIONAL else ""
+        default = "" if each.default is each.empty else f"={each.default!r}"
+        yield f"parameter {name} {each.name}{default}{place}"
+
+
+def _flags(command, parser):
+    yield f"command {command}"
+    for action in parser._actions:
+        if isinstance(action, argparse._SubParsersAction):
+            for name, inner in action.choices.items():
+                yield from _flags(f"{command} {name}", inner)
+        elif action.dest != "help":
+            yield from (f"flag {command} {flag}" for flag in action.option_strings)
+
+
+def _routes():
+    for route in dashboard(dibs.Dibs("memory://"), is_guarded=True).routes:
+        yield from (f"route dashboard {method} {route.path}" for method in getattr(route, "methods", ["GET"]))
+    yield from (f"route worker GET {path}" for path in re.findall(r'case "(/\w+)"', inspect.getsource(probes)))
+
+
+def _metrics():
+    yield from (
+        f"metric {each.name} {each.kind}" for each in (*Tally([]).families(), *of_queues([]), *of_workers([]))
+    )
+    yield from (f"metric {name}" for name in re.findall(r'"(dibs_\w+)"', inspect.getsource(health)))
+
+
+if __name__ == "__main__":
+    print(*interface(), sep="\n")
