@@ -89,7 +89,7 @@ class RabbitMQ:
     """One node as it comes, but for its name, its ports and its folder; a virtual host for each measurement."""
 
     def __init__(self, folder: Path) -> None:
-        self._node = Node(folder)
+        self._node = Node(folder, vm_flags="")
         self._node.start()
         self._hosts = 0
         self._released: list[str] = []

@@ -8,11 +8,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 from tests.rabbit_node import Node
 from tests.rabbit_releases import RELEASE
 from tests.worlds import MemoryWorld, World
 from tests.worlds_sqlite import SqliteWorld
+
+pytest_plugins = ["tests.selection"]
+
+# Every run tries the same examples, and a busy machine is not a failure.
+settings.register_profile("dibs", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("dibs")
 
 
 def pytest_configure() -> None:
@@ -34,11 +41,17 @@ def caches(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="session")
-def rabbit_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """A RabbitMQ server of this test process's own, which tests may kill and restart."""
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    """The RabbitMQ server of this test process. Tests ask for `rabbit_node`."""
     with Node(tmp_path_factory.mktemp("rabbit")) as node:
-        node.start()
         yield node
+
+
+@pytest.fixture
+def rabbit_node(shared_node: Node) -> Node:
+    """A running RabbitMQ server, which the test may kill and restart."""
+    shared_node.prepare()
+    return shared_node
 
 
 def make_world(name: str, request: pytest.FixtureRequest) -> World:
@@ -69,6 +82,27 @@ def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
     made = make_world(request.param, request)
     yield made
     made.close()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Add the server's errors to a failure, and say so if the server did not recover from a kill."""
+    report = yield
+    if report.failed:
+        for node in nodes_of(item):
+            report.sections.append(("RabbitMQ's last errors", "\n".join(node.errors()[-30:])))
+            if line := node.failed_recovery():
+                report.longrepr = f"RabbitMQ itself did not recover from a kill: {line}\n\n{report.longreprtext}"
+    return report
+
+
+def nodes_of(item):
+    """Return the servers behind a test's fixtures: nodes, worlds and clusters."""
+    values = (item.funcargs or {}).values()
+    found = [
+        each for value in values for each in (value, getattr(value, "_node", None), *getattr(value, "nodes", ()))
+    ]
+    return {each for each in found if isinstance(each, Node)}
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

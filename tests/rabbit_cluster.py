@@ -123,4 +123,4 @@ class Cluster:
         return next(node for node in self.nodes if node.is_running)
 
     def _is_whole(self) -> bool:
-        return self._any().ctl("eval", "length(rabbit_nodes:all_running()).").strip() == str(len(self.nodes))
+        return self._any().eval("length(rabbit_nodes:all_running()).") == str(len(self.nodes))

@@ -7,8 +7,11 @@ Nothing of the machine's own RabbitMQ (environment, configuration, cookie) reach
 from __future__ import annotations
 
 import contextlib
+import itertools
+import json
 import os
 import random
+import re
 import secrets
 import shutil
 import signal
@@ -25,6 +28,17 @@ from tests.rabbit_releases import RELEASE, Release
 _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
 _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_available_override_value = 4GB\n"
+#: Several nodes share a machine. By default each would bind its busiest thread to the same core.
+_SMALL_VM = "+S 1:1 +stbt u +P 65536"
+#: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
+_MOST_QUEUES = 150
+#: Each test process has ports of its own, so that none takes the port of a node that is down for a moment.
+_OWN_PORTS = range(12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]), 22000, 16)
+_PORTS = itertools.cycle(random.SystemRandom().sample(_OWN_PORTS, len(_OWN_PORTS)))
+#: What RabbitMQ logs if it cannot bring itself, a virtual host or a queue back from its files.
+_FAILED_RECOVERY = re.compile(
+    "BOOT FAILED|Unable to recover vhost|quorum queue .* could not be (re)?started|reached_max_restart_intensity"
+)
 _AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
 _METHOD_FRAME = b"\x01"
 
@@ -40,6 +54,7 @@ class Node:
         config: str = "",
         has_management: bool = False,
         has_streams: bool = True,
+        vm_flags: str = _SMALL_VM,
     ) -> None:
         """Choose the ports.
 
@@ -50,6 +65,7 @@ class Node:
             config: further lines for rabbitmq.conf.
             has_management: serve the management API too, at the port plus 10,000.
             has_streams: have streams, which only RabbitMQ 3 can be without.
+            vm_flags: for the Erlang VM.
         """
         self.port = _free_port()
         #: How often it was started.
@@ -61,10 +77,14 @@ class Node:
         if root != Path("/"):
             directory = Path(tempfile.mkdtemp(dir=root / "tmp", prefix="dibs-"))
         self._directory = directory
+        self._log = directory / "log" / f"{self._name}.log"
+        self._log_start = 0
         self._cookie = secrets.token_hex(20)
         #: The directory as the node itself sees it.
         self._home = Path("/") / directory.relative_to(root)
         self._config = config
+        self._vm_flags = vm_flags
+        self._was_killed = False
         self._has_management = has_management
         self._has_streams = has_streams
         self._process: subprocess.Popen[bytes] | None = None
@@ -105,6 +125,7 @@ class Node:
 
     def kill(self) -> None:
         """Kill the node (SIGKILL) and wait until it is gone."""
+        self._was_killed = True
         self._end(signal.SIGKILL)
 
     def freeze(self) -> None:
@@ -116,8 +137,48 @@ class Node:
         """Stop the node in good order and wait until it is gone."""
         self._end(signal.SIGTERM)
 
+    def restart(self) -> None:
+        """Stop RabbitMQ in good order and start it from its files. Its VM stays, which saves most of a boot."""
+        self.eval("ok = rabbit:stop(), ok = rabbit:start().")
+        self.starts += 1
+
+    def prepare(self) -> None:
+        """Make the node ready for the next test. Data that a kill may have damaged is removed, and so is clutter."""
+        if self._process is None:
+            shutil.rmtree(self._directory / "mnesia", ignore_errors=True)
+            self.start()
+        elif self._was_killed or int(self.eval("rabbit_amqqueue:count().")) > _MOST_QUEUES:
+            self.eval("ok = rabbit:stop().")
+            shutil.rmtree(self._directory / "mnesia")
+            self.eval("ok = rabbit:start().")
+        self._was_killed = False
+        self._log_start = self._log.stat().st_size if self._log.exists() else 0
+
+    def errors(self) -> list[str]:
+        """Return the warnings and errors that the node has logged since `prepare`."""
+        text = self._log.read_bytes()[self._log_start :].decode(errors="replace") if self._log.exists() else ""
+        return [line[:300] for line in text.splitlines() if "[error]" in line or "[warning]" in line]
+
+    def failed_recovery(self) -> str | None:
+        """Return the line of its log that says that it did not recover from a kill, if there is one."""
+        return next(filter(_FAILED_RECOVERY.search, self.errors()), None) if self._was_killed else None
+
+    def eval(self, code: str) -> str:
+        """Evaluate Erlang code in the node and return the value. Takes milliseconds."""
+        ran = subprocess.run(
+            ["erl_call", "-address", f"127.0.0.1:{self._dist_port}", "-c", self._cookie, "-R", "-e"],
+            input=f"{code}\n",
+            capture_output=True,
+            text=True,
+            timeout=_READY_WITHIN,
+            check=False,
+        )
+        if not ran.stdout.startswith("{ok, "):
+            raise RuntimeError(f"{code} failed: {ran.stdout}{ran.stderr}")
+        return ran.stdout.removeprefix("{ok, ").removesuffix("}")
+
     def ctl(self, *arguments: str) -> str:
-        """Run `rabbitmqctl` and return what it prints. Costs most of a second: not for waiting loops."""
+        """Run `rabbitmqctl` and return what it prints. Costs most of a second; prefer `eval`."""
         ran = subprocess.run(
             [*self._command("rabbitmqctl"), "-n", self._name, "-q", *arguments],
             env=self._environment(),
@@ -131,35 +192,35 @@ class Node:
         return ran.stdout
 
     @contextlib.contextmanager
-    def user(self, name: str, *, configure: str, write: str, read: str) -> Iterator[str]:
+    def user(self, name: str, *, configure: str, write: str, read: str, password: str = "secret") -> Iterator[str]:
         """Have a user with these permissions for a while; yields the URL to log in with."""
-        self.ctl("add_user", name, "secret")
-        self.ctl("set_permissions", name, configure, write, read)
+        self._call_users("add_user", name, password)
+        self._call_users("set_permissions", name, "/", configure, write, read)
         try:
-            yield f"amqp://{name}:secret@127.0.0.1:{self.port}/"
+            yield f"amqp://{name}:{password}@127.0.0.1:{self.port}/"
         finally:
-            self.ctl("delete_user", name)
+            self._call_users("delete_user", name)
 
     @contextlib.contextmanager
     def alarm(self) -> Iterator[None]:
         """Have a memory alarm for a while: nothing more is taken from producers."""
-        self.ctl("set_vm_memory_high_watermark", "0")
+        self.eval("vm_memory_monitor:set_vm_memory_high_watermark(0).")
         try:
             yield
         finally:
-            self.ctl("set_vm_memory_high_watermark", "0.4")
+            self.eval("vm_memory_monitor:set_vm_memory_high_watermark(0.4).")
 
     @contextlib.contextmanager
     def message_limit(self, size: int) -> Iterator[None]:
         """Have a lower limit on messages' bytes for a while, on channels that are opened then."""
         place = "persistent_term:put(max_message_size, Size)"  # 4.x looks there, older ones into the environment
         set_to = f"application:set_env(rabbit, max_message_size, Size), {place}."
-        before = self.ctl("eval", "{ok, Size} = application:get_env(rabbit, max_message_size), Size.").strip()
-        self.ctl("eval", f"Size = {size}, {set_to}")
+        before = self.eval("{ok, Size} = application:get_env(rabbit, max_message_size), Size.")
+        self.eval(f"Size = {size}, {set_to}")
         try:
             yield
         finally:
-            self.ctl("eval", f"Size = {before}, {set_to}")
+            self.eval(f"Size = {before}, {set_to}")
 
     def close(self) -> None:
         """Kill the node for good: its data is no longer needed, and a stop takes a second."""
@@ -174,6 +235,10 @@ class Node:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def _call_users(self, function: str, *texts: str) -> None:
+        arguments = ", ".join(f"<<{json.dumps(text)}>>" for text in (*texts, "tests"))
+        self.eval(f"ok = rabbit_auth_backend_internal:{function}({arguments}).")
 
     def _command(self, name: str) -> list[str]:
         """Return how to run a program of RabbitMQ's. It replaces what leads to it, so the pid is its own."""
@@ -225,7 +290,7 @@ class Node:
             "RABBITMQ_GENERATED_CONFIG_DIR": f"{directory}/gen",
             "RABBITMQ_PID_FILE": f"{directory}/pid",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
-                f"+sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {{127,0,0,1}} {no_epmd}"
+                f"{self._vm_flags} -kernel inet_dist_use_interface {{127,0,0,1}} {no_epmd}"
             ),
             "RABBITMQ_CTL_ERL_ARGS": f"{no_epmd} -dist_listen false",
         }
@@ -268,8 +333,9 @@ def _free_port() -> int:
     Else a client could take it while the node is down; worse, one that tries to connect to it could be given it
     as its own, and would be connected to itself.
     """
-    for port in random.sample(range(20000, 32000), 100):
-        with socket.socket() as probe, contextlib.suppress(OSError):
+    for port in itertools.islice(_PORTS, 100):
+        with socket.socket() as probe, socket.socket() as management, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
+            management.bind(("127.0.0.1", port + 10000))
             return port
-    raise RuntimeError("No free port between 20000 and 32000.")
+    raise RuntimeError("No free port between 12000 and 22000.")

@@ -26,6 +26,7 @@ FLOORS = {
     "dibs.brokers": 3,
     "dibs.metrics": 3,
     "dibs.job": 3,
+    "dibs.unserved": 3,
     "dibs.queues": 3,
     "dibs.connection": 3,
     "dibs.task": 3,
@@ -180,7 +181,7 @@ def test_a_driver_is_imported_by_its_broker_alone() -> None:
 def test_nothing_else_comes_from_outside() -> None:
     import sys
 
-    known = sys.stdlib_module_names | EVERYWHERE | DRIVERS.keys() | {"dibs"}
+    known = sys.stdlib_module_names | EVERYWHERE | DRIVERS.keys() | {"dibs", "annotationlib"}  # Python 3.14
     wrong = [found for found in IMPORTS if found.imported.partition(".")[0] not in known]
 
     assert not wrong, "\n".join(map(str, wrong))

@@ -86,8 +86,7 @@ class RabbitWorld:
 
     def restart(self) -> None:
         """Stop and start the node, on the same data."""
-        self._node.stop()
-        self._node.start()
+        self._node.restart()
 
     def close(self) -> None:
         """Close all handles and delete what they made: each quorum queue left over costs the node a Raft group.
@@ -117,7 +116,8 @@ def break_channel(consumer: Consumer) -> None:
     intake = consumer._intake
 
     def acknowledge_what_is_not_there() -> None:
-        if intake._lane is not None and intake._lane.channel.is_open:
-            intake._lane.channel.raw.basic_ack(10**6)
+        for lane in intake.holds.lanes:
+            if not lane.is_lease and lane.channel.is_open:
+                lane.channel.raw.basic_ack(10**6)
 
     intake.link.post(acknowledge_what_is_not_there)

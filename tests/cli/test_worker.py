@@ -235,12 +235,11 @@ def test_the_executors_command_lines_show_neither_url_nor_app(shell: Shell) -> N
     assert not any("named.db" in line for line in lines)
 
 
-@pytest.fixture(scope="module")
-def secret_url(rabbit_node: Node) -> str:
+@pytest.fixture
+def secret_url(rabbit_node: Node):
     """The node's URL for a user whose password is found nowhere else."""
-    rabbit_node.ctl("add_user", "shop", SECRET)
-    rabbit_node.ctl("set_permissions", "shop", ".*", ".*", ".*")
-    return rabbit_node.url.replace("guest:guest@", f"shop:{SECRET}@")
+    with rabbit_node.user("shop", configure=".*", write=".*", read=".*", password=SECRET) as url:
+        yield url
 
 
 def test_on_rabbitmq_the_password_is_never_shown(shell: Shell, secret_url: str) -> None:

@@ -1,0 +1,31 @@
+"""A pytest plugin that marks what each test needs, and selects the tests of `make quick`."""
+
+import pytest
+
+#: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
+_NOT_QUICK = {"compat", "crash", "dashboard", "doctor", "examples", "interop", "top", "types", "work"}
+
+
+def pytest_addoption(parser):
+    parser.addoption("--quick", action="store_true", help="only the tests that need no root, server or browser")
+
+
+def pytest_ignore_collect(collection_path, config):
+    return (config.getoption("quick") and collection_path.name in _NOT_QUICK) or None
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    for item in items:
+        if _needs_rabbitmq(item):
+            item.add_marker("rabbitmq")
+        if item.path.parent.name in {"conformance", "crash"}:
+            item.add_marker("guarantees")
+    if config.getoption("quick"):
+        items[:] = [item for item in items if not {"rabbitmq", "slow"} & {mark.name for mark in item.iter_markers()}]
+    return (yield)
+
+
+def _needs_rabbitmq(item):
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return any(name.endswith(("_node", "cluster")) for name in item.fixturenames) or "rabbitmq" in parameters
