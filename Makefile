@@ -9,29 +9,49 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has RabbitMQ servers of its own.
-# A test that fails is tried once more, and its name is listed: servers are killed here by the hundred, and RabbitMQ
-# itself does not always come back whole (docs/guides/when-it-breaks.md).
-MANY := --durations=15 -n 5 --dist worksteal --reruns 1 -rR
-# What still fails is tried by itself when all others are over: on a slow machine they may have starved it.
-ALONE := --last-failed --last-failed-no-failures none -v
+MANY := --durations=10 -n 5 --dist worksteal
+QUICK := -q -n 3 --dist worksteal --quick
+NEWEST_PYTHON := python-3.14
+MISSING := .releases/missing
+
+# Runs tests ($2) on a release of RabbitMQ ($1). A release that cannot be installed is named at the end.
+on_release = if tools/releases rabbitmq-$1 2>>$(MISSING); then DIBS_TEST_RABBITMQ=$1 $(PYTEST) $(MANY) $2 $(ARGS); fi
 
 export PYTHON
 # The tests start thousands of programs, as users do: with the bytecode that Python keeps, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test check lint types docs bench format system clean
+.PHONY: help demo quick test test-compat test-python test-releases check lint types docs bench format system clean
 
 help: ## List the targets
-	@sed -n 's/^\([a-z]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 16
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
 
 demo: $(VENV)/.installed ## See dibs at work: three workers, one of them killed (sets up .venv first)
 	$(BIN)/dibs demo
 
-test: system $(VENV)/.installed-dev ## Run all tests (sets up .venv, RabbitMQ and Go first)
-	$(PYTEST) $(MANY) $(ARGS) $(if $(ARGS),,|| { [ $$? -eq 1 ] && $(PYTEST) $(ALONE); })
+quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or browser: two minutes
+	$(PYTEST) $(QUICK) $(ARGS)
 
-check: lint types docs test ## The whole gate: format, lint, types, docs, tests
+test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
+	$(PYTEST) $(MANY) --ignore tests/compat $(ARGS)
+
+test-compat: system $(VENV)/.installed-dev ## Run this version beside the released one
+	@tools/releases dibs
+	$(PYTEST) -n 2 tests/compat $(ARGS)
+
+test-python: ## Run the quick tests on the newest Python and SQLite (needs micromamba)
+	@tools/releases $(NEWEST_PYTHON)
+	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
+	.releases/$(NEWEST_PYTHON)/bin/python -m pytest $(QUICK) $(ARGS)
+
+test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (needs micromamba) and the newest (needs root)
+	@mkdir -p .releases && : >$(MISSING)
+	$(call on_release,4.2,-m "rabbitmq and releases")
+	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)")
+	@sed 's/^/NOT TESTED: /' $(MISSING)
+
+check: lint types docs test ## Check format, style, types and docs, and run the tests
 
 lint: $(VENV)/.installed-dev ## Check format and style
 	$(BIN)/ruff format --check
@@ -51,12 +71,12 @@ format: $(VENV)/.installed-dev ## Format the code and mend what ruff can mend
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix
 
-system: ## Install what the tests need from the system: RabbitMQ, Go, amqp-tools, tmux, strace; RabbitMQ 4.x into .rabbitmq4
+system: ## Install what the tests need from the system: RabbitMQ, Go, amqp-tools, Chromium, tmux, strace
 	@tools/setup system
 
 clean: ## Remove .venv and everything that was built
 	rm -rf $(VENV) .bench docs/_build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis
-	[ ! -e .rabbitmq4 ] || rm -rf --one-file-system .rabbitmq4  # nothing is mounted there, unless you did it
+	[ ! -e .releases ] || rm -rf --one-file-system .releases  # nothing is mounted there, unless you did it
 
 # The stamps stand in .venv, so that they go when it goes.
 $(VENV)/.installed: pyproject.toml tools/setup tools/constraints.txt
