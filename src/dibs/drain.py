@@ -12,7 +12,7 @@ from threading import Event
 
 import msgspec
 
-from dibs.broker import Broker, Consumer, are_drained
+from dibs.broker import Broker, Consumer, DrainCheck
 from dibs.exits import FORKS, exit_child, is_from_signal
 from dibs.ledger.life import Note
 from dibs.lifespan import Lifespan
@@ -80,6 +80,7 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
     is_pushed = not broker.capabilities.has_atomic_settle
     deadline = time.monotonic() + _PATIENCE
     is_empty = not is_pushed
+    check = DrainCheck(broker, queues)
     while True:
         if received := consumer.receive(1):
             return received[0]
@@ -90,7 +91,7 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
         if is_empty or time.monotonic() > deadline:
             return None
         # What was sent before that is here after one more silence.
-        is_empty = are_drained(broker.queues(queues), queues)
+        is_empty = check.poll()
 
 
 def _run(runner: Runner, loop: asyncio.Runner, context: Context, consumer: Consumer, delivery: Delivery) -> Outcome:
