@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.waiting import job
-from tests.worlds_sqlite import SqliteWorld
+from tests.worlds_sqlite import Process, SqliteWorld
 
 NOBODY = 65534
 
@@ -63,6 +63,7 @@ def test_who_may_not_open_anothers_place_on_the_board_takes_the_next_one(world: 
     assert wait_as_nobody(world, is_closed=True) == "b'42' 1"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.getuid() != 0, reason="only root may give files away")
 def test_what_root_makes_beside_a_database_is_its_owners(world: SqliteWorld) -> None:
     world.path.touch(mode=0o600)
@@ -78,3 +79,23 @@ def test_what_root_makes_beside_a_database_is_its_owners(world: SqliteWorld) -> 
     assert {"line", "idle", "waiting", "waiting.0", "1.lock", "1.wake"} <= {path.name for path in directory.iterdir()}
     world.restart()
     assert wait_as_nobody(world) == "b'42' 0"
+
+
+def test_a_directory_that_may_not_be_entered_is_not_reported_as_missing(tmp_path):
+    closed = tmp_path / "closed"
+    closed.mkdir(mode=0o600)
+    script = f"""
+broker = connect("sqlite:///" + broker.location, may_create=False)
+if os.getuid() == 0: os.setuid({NOBODY})
+facts = broker.examine().store
+try:
+    broker.queues()
+except Exception as error:
+    say(f"{{facts.is_missing}} {{facts.trouble}} {{error}}")
+"""
+
+    with Process(f"sqlite:///{closed}/dibs.db", script) as process:
+        said = process.heard()
+
+    assert said.startswith("False ")
+    assert said.count("Permission denied") == 2

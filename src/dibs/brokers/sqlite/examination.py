@@ -22,7 +22,7 @@ from dibs.brokers.sqlite.errors import is_corrupt, translate
 from dibs.brokers.sqlite.filesystem import check_mount, find_filesystem, is_shared
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine, lock_path, receipts_of
 from dibs.brokers.sqlite.locks import readers, writers
-from dibs.brokers.sqlite.place import check_place
+from dibs.brokers.sqlite.place import check_place, check_reachable
 from dibs.errors import BrokerError
 from dibs.facts import FileFacts, Lodger, StoreFacts
 from dibs.ledger.tables import SCHEMA_VERSION
@@ -68,6 +68,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
     )
     changes: dict[str, object] = {}
     try:
+        check_reachable(path)
         changes["has_run_directory"] = directory.is_dir()
         copies = [migration.copy_of(path, version) for version in migration.OLDER]
         changes["copies"] = [str(copy) for copy in copies if copy.exists()]

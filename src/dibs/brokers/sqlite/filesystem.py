@@ -27,9 +27,19 @@ _SHARED = (
     "ocfs2",
     "gfs2",
     "vboxsf",
+    "vmhgfs",
+    "prl_fs",
+    "gpfs",
+    "beegfs",
+    "fhgfs",
+    "wekafs",
+    "panfs",
+    "pvfs2",
+    "orangefs",
+    "acfs",
 )
 #: Served by a program of this machine for its own disks.
-_LOCAL_FUSE = {"fuseblk", "fusectl"}
+_LOCAL_FUSE = {"fuseblk", "fusectl", "fuse.fuse-overlayfs"}
 
 
 def check_filesystem(path: Path) -> None:

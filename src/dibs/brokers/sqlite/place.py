@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.errors import translated
@@ -11,6 +12,12 @@ from dibs.errors import StoreUnusable
 
 #: STRICT tables; RETURNING is from 3.35.
 _OLDEST_SQLITE = (3, 37, 0)
+
+
+def check_reachable(path: Path) -> None:
+    """Raise `OSError` if `path` cannot be examined. From Python 3.14 on, `Path.exists` hides that."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        path.stat()
 
 
 def check_place(path: Path, *, may_create: bool) -> None:
@@ -23,6 +30,7 @@ def check_place(path: Path, *, may_create: bool) -> None:
         raise StoreUnusable(
             f"This Python has SQLite {sqlite3.sqlite_version}; dibs needs 3.37 or newer. Use a newer Python build."
         )
+    check_reachable(path)
     if path.is_dir():
         raise StoreUnusable(f"{path} is a directory. Name a file in DIBS_URL, such as sqlite:///{path}/dibs.db.")
     if not path.parent.is_dir():
