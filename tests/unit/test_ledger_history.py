@@ -13,6 +13,7 @@ from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
 from dibs.message import Delivery, Message
 from dibs.outcome import Done, Run
+from tests.unit.query_plans import uses
 
 _NAMES = {
     "since": 1,
@@ -47,7 +48,7 @@ def connection() -> Iterator[sqlite3.Connection]:
 def test_a_statement_is_served_by_its_index(connection: sqlite3.Connection, statement: str, index: str) -> None:
     plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", _NAMES)]
 
-    assert index in plan
+    assert uses(plan, index), plan
     assert not any(step.startswith("SCAN dibs_jobs") for step in plan)
 
 

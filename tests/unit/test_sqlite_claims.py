@@ -28,6 +28,7 @@ from dibs.ledger import forgetting, tables
 from dibs.message import now_ms
 from dibs.outcome import Dead, Done, RetryIn, Run
 from dibs.selection import Selection
+from tests.unit.query_plans import uses
 from tests.waiting import job, receive
 from tests.worlds_sqlite import SqliteWorld
 
@@ -63,6 +64,8 @@ _COUNTED = dict.fromkeys(("queue", "priority", "seq", "limit"), 1)
             ("a", "t", "r", 9, 1, 1, 9, 1),
             "INDEX dibs_dead (state=? AND queue=? AND ended>? AND ended<?",
         ),
+        (dead._CAUSES, ("a", "t", "r", 9, 1, 1, 9, 1), "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
+        (dead._KEEP_RUN, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (dead._NAMED, ("a", "t", "r", 9, 1, 1, "[]"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
@@ -112,7 +115,7 @@ def test_each_statement_is_served_by_its_index(
 
     plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", values)]
 
-    assert any(index in step for step in plan), plan
+    assert uses(plan, index), plan
     assert not any(step.startswith("SCAN dibs_jobs") for step in plan), plan
     # Sorting the few that are running, or named by the caller, is fine.
     if statement not in {dead._NAMED, counts._RUNNING}:

@@ -9,6 +9,7 @@ import os
 import sqlite3
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -19,7 +20,7 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sqlite import SqliteBroker, commits, files
+from dibs.brokers.sqlite import SqliteBroker, commits, files, heirs
 from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
@@ -156,18 +157,12 @@ def test_one_who_waits_too_long_for_other_threads_is_told_what_became_of_it(worl
     broker.send([job("a")])
     commits = broker._open().commits
 
-    def take_along() -> None:
-        until(lambda: bool(commits._waiting))
-        commits._waiting.clear()
-
-    with commits.turn, pytest.raises(BrokerBusy, match="nothing was stored"):
-        broker.send([job("a")])
-    with commits.turn:
-        taken = threading.Thread(target=take_along)
-        taken.start()
+    with ThreadPoolExecutor() as pool, commits.turn:
+        with pytest.raises(BrokerBusy, match="nothing was stored"):
+            pool.submit(broker.send, [job("a")]).result()
+        commits._waiting = deque(maxlen=0)  # as if the thread that has the turn had gathered it
         with pytest.raises(HandoverUncertain) as caught:
-            broker.send([job("a", id="in-doubt")])
-        taken.join()
+            pool.submit(broker.send, [job("a", id="in-doubt")]).result()
 
     assert caught.value.ids == ("in-doubt",)
 
@@ -276,10 +271,9 @@ def test_a_single_send_stands_in_line_and_looks_for_other_files_once(
 def test_only_what_a_job_says_is_bound_to_its_insert(world: SqliteWorld) -> None:
     broker = world.open()
     later = now_ms() + 3_600_000
-    plain = job(
-        "a", b"{}", task="t", content_type="application/json", priority=7, enqueued=5, keep=3, is_private=True
-    )
+    plain = job("a", b"{}", task="t", content_type="application/json", priority=7, enqueued=5, keep=3)
     more: dict[str, Any] = {"attempt": 2, "crashes": 1, "is_suspect": True, "error": "e", "unknown_since": 1}
+    more |= {"is_private": True}
     more |= {"due": later, "expires": later, "headers": {"h": 1}, "properties": {"reply_to": "r"}}
 
     assert broker._to_handover([plain]).new
@@ -442,22 +436,23 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
     assert code == 0
 
 
-def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world: SqliteWorld) -> None:
+def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world, monkeypatch):
+    monkeypatch.setattr(heirs, "_SOME_PATIENCE", 0.0)
+    monkeypatch.setattr(heirs, "_LONG_PATIENCE", 3600.0)
     broker = world.open()
     broker.send([job("a")])
+    statements = []
+    broker._open().commits._connection.set_trace_callback(statements.append)
     with closing(sqlite3.connect(world.path, isolation_level=None)) as other, ThreadPoolExecutor(1) as threads:
         other.execute("BEGIN IMMEDIATE")
         waiting = threads.submit(broker.send, [job("a")])
-        until(broker._open().store.line.mutex.locked)
-        time.sleep(0.3)  # now it waits within its transaction, and lets go of nothing
-        begun = time.monotonic()
+        until(lambda: statements.count("BEGIN IMMEDIATE") == 3)  # the third try waits for the whole timeout
 
         assert in_fork(lambda: None) == 0
 
-        took = time.monotonic() - begun
+        assert not waiting.done()
         other.execute("ROLLBACK")
         waiting.result()
-    assert took < 5.0
 
 
 def test_a_child_that_closes_leaves_the_parents_connections_open(world: SqliteWorld) -> None:

@@ -152,8 +152,8 @@ def test_the_room_of_what_was_forgotten_is_used_again(world: SqliteWorld) -> Non
 
     def pages() -> int:
         end_jobs(broker, consumer, 200, run=_LONG_AGO)
-        until(lambda: consumer.receive(0) == [] and rows(world, "dibs_jobs") == 0)
         consumer._next_pruning = 0.0
+        until(lambda: consumer.receive(0) == [] and rows(world, "dibs_jobs") == 0)
         with closing(sqlite3.connect(world.path)) as connection:
             return int(connection.execute("PRAGMA page_count").fetchone()[0])
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -128,5 +129,5 @@ def test_a_line_is_passed_over_where_no_thread_can_wait_in_it(
 def test_threads_of_one_process_wait_no_longer_than_they_may(lines: tuple[Line, Line]) -> None:
     one, _ = lines
 
-    with one.turn(soon()), pytest.raises(Busy), one.turn(time.monotonic() + 0.01):
-        pass
+    with ThreadPoolExecutor() as pool, one.turn(soon()), pytest.raises(Busy):
+        pool.submit(one.enter, time.monotonic() + 0.01).result()

@@ -15,6 +15,7 @@ import pytest
 
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.liveness import Membership, Standing, Worker, examine
+from dibs.brokers.sqlite.ring import HAS_EPOLL
 from dibs.brokers.sqlite.wake import MEMBERS, fifo_path, poke
 from dibs.errors import BrokerBusy, StoreGone
 from dibs.ledger.tables import SCHEMA_VERSION
@@ -36,6 +37,13 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
     made = SqliteWorld(tmp_path)
     yield made
     made.close()
+
+
+@pytest.fixture
+def no_polling(monkeypatch):
+    """Turn off the periodic check, so that only the death itself can cause a takeover."""
+    if HAS_EPOLL:
+        monkeypatch.setattr("dibs.brokers.sqlite.liveness._LOOK_EVERY", 3600.0)
 
 
 def told_within(consumer: SqliteConsumer, seconds: float) -> bool:
@@ -65,6 +73,7 @@ def test_a_killed_workers_jobs_go_to_another_one_at_once(world: SqliteWorld) -> 
         assert [delivery.message.attempt for delivery in again] == [1, 1]
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_a_death_is_noticed_by_a_worker_that_was_there_before(world: SqliteWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=2)
@@ -77,9 +86,10 @@ def test_a_death_is_noticed_by_a_worker_that_was_there_before(world: SqliteWorld
         worker.kill()
 
         assert told_within(consumer, 0.5)
-        assert len(receive(consumer, 2, within=0.5)) == 2
+        assert len(receive(consumer, 2)) == 2
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_a_full_worker_takes_over_too_and_wakes_an_idle_one(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
@@ -95,9 +105,10 @@ def test_a_full_worker_takes_over_too_and_wakes_an_idle_one(world: SqliteWorld) 
 
         assert select.select([full, idle], [], [], 0.5)[0]
         full.receive(0)
-        assert len(receive(idle, 2, within=0.5)) == 2
+        assert len(receive(idle, 2)) == 2
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_the_next_death_is_noticed_as_well(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a") for _ in range(4)])
@@ -110,14 +121,15 @@ def test_the_next_death_is_noticed_as_well(world: SqliteWorld) -> None:
 
         first.kill()
         assert told_within(consumer, 0.5)
-        assert len(receive(consumer, 2, within=0.5)) == 2
+        assert len(receive(consumer, 2)) == 2
         consumer.receive(0)
         second.kill()
 
         assert told_within(consumer, 0.5)
-        assert len(receive(consumer, 2, within=0.5)) == 2
+        assert len(receive(consumer, 2)) == 2
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_a_death_during_another_ones_takeover_is_noticed_as_well(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,9 +152,10 @@ def test_a_death_during_another_ones_takeover_is_noticed_as_well(
         second.kill()
 
         assert told_within(consumer, 0.5)
-        assert len(receive(consumer, 4, within=1.0)) == 4
+        assert len(receive(consumer, 4)) == 4
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_a_death_is_noticed_at_once_though_one_of_those_who_watch_is_stopped(world: SqliteWorld) -> None:
     broker = world.open()
     with Process(world.url, _HOLD.replace("2", "0")) as watching:
@@ -157,10 +170,11 @@ def test_a_death_is_noticed_at_once_though_one_of_those_who_watch_is_stopped(wor
             doomed.kill()
 
             assert told_within(consumer, 0.5)
-            assert len(receive(consumer, 2, within=0.5)) == 2
+            assert len(receive(consumer, 2)) == 2
             watching.go_on()
 
 
+@pytest.mark.usefixtures("no_polling")
 def test_an_executor_that_outlives_its_worker_delays_the_takeover(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
@@ -182,7 +196,7 @@ sys.stdin.read()
             os.kill(executor, 9)
 
         assert told_within(consumer, 0.5)
-        assert len(receive(consumer, 2, within=0.5)) == 2
+        assert len(receive(consumer, 2)) == 2
 
 
 def test_a_worker_whose_lock_file_is_missing_is_reported_and_left_alone(
@@ -458,7 +472,8 @@ def test_descriptors_do_not_leak_into_other_programs(world: SqliteWorld) -> None
     assert "dibs.db" not in listing.stdout
 
 
-def test_a_worker_whose_database_was_removed_is_told_though_it_only_waits(world: SqliteWorld) -> None:
+def test_a_worker_whose_database_was_removed_is_told_though_it_only_waits(world, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.sqlite.liveness._LOOK_EVERY", 0.05)
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     consumer.receive(1)

@@ -38,7 +38,7 @@ def test_a_killed_workers_run_is_told_as_lost_and_the_next_one_as_it_was(world: 
     consumer = broker.consume(["a"], limit=1)
 
     (delivery,) = receive(consumer, 1)
-    consumer.settle([(delivery, Done(run=a_run()))])
+    consumer.settle([(delivery, Done(run=a_run(seconds=0)))])
 
     found = broker.ledger.job(message.id)
     assert found is not None

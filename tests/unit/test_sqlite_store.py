@@ -12,6 +12,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -310,7 +311,7 @@ def test_a_consumer_waits_two_seconds_at_the_most_and_a_producer_as_long_as_he_l
 
 
 def test_a_consumer_that_is_woken_waits_once_for_another_program(world: SqliteWorld) -> None:
-    broker = world.open()
+    broker = world.open(handover_timeout=0.2)
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
     broker.send([job("a")])
@@ -319,7 +320,7 @@ def test_a_consumer_that_is_woken_waits_once_for_another_program(world: SqliteWo
     seen: list[str] = []
     consumer._connection.set_trace_callback(seen.append)
 
-    with pytest.raises(BrokerBusy, match="for 2 s"):
+    with pytest.raises(BrokerBusy, match=r"for 0\.2 s"):
         consumer.receive(1)
 
     assert [statement.split()[0] for statement in seen] == ["UPDATE"]
@@ -350,14 +351,14 @@ def test_a_file_that_is_replaced_while_a_woken_consumer_waits_for_its_lock_is_no
     foreign.close()
 
 
-def test_a_lock_of_another_program_ends_as_broker_busy(world: SqliteWorld) -> None:
+def test_a_lock_of_another_thread_ends_as_broker_busy(world: SqliteWorld) -> None:
     broker = world.open(handover_timeout=0.3)
     broker.send([job("a")])
     foreign = sqlite3.connect(world.path, isolation_level=None)
     foreign.execute("BEGIN IMMEDIATE")
 
-    with pytest.raises(BrokerBusy, match=f"by process {os.getpid()} for 0.3 s"):
-        broker.send([job("a")])
+    with ThreadPoolExecutor() as pool, pytest.raises(BrokerBusy, match=f"by process {os.getpid()}, .* for 0.3 s"):
+        pool.submit(broker.send, [job("a")]).result()
 
     foreign.execute("ROLLBACK")
     foreign.close()
@@ -530,3 +531,16 @@ def test_a_symbolic_link_leads_to_the_same_runtime_directory(world: SqliteWorld,
 
     linked.close()
     assert [path.name for path in (tmp_path / "elsewhere").iterdir()] == ["link.db"]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    ["gpfs", "beegfs", "wekafs", "panfs", "pvfs2", "acfs", "vmhgfs", "prl_fs", "fuse.vmhgfs-fuse", "fuse.sshfs"],
+)
+def test_cluster_file_systems_and_shared_folders_count_as_shared(kind):
+    assert filesystem.is_shared(kind)
+
+
+@pytest.mark.parametrize("kind", ["fuse.fuse-overlayfs", "overlay", "fuseblk", "ext4"])
+def test_local_file_systems_do_not_count_as_shared(kind):
+    assert not filesystem.is_shared(kind)

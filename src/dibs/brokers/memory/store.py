@@ -49,7 +49,9 @@ class Store:
         self.consumers: set[Member] = set()
         self.numbers = itertools.count()
         self.tally = Tally()
-        self._lock = threading.Lock()
+        #: Reentrant: a signal handler or finalizer may enqueue at any moment. Loops over jobs therefore use copies.
+        self._lock = threading.RLock()
+        self._is_open = False
         self._waiters: dict[str, list[Waiter]] = {}
         self._told: list[tuple[Waiter, Ending | None]] = []
         #: When what is over is to be forgotten, the next one first.
@@ -61,11 +63,15 @@ class Store:
         told: list[tuple[Waiter, Ending | None]] = []
         try:
             with self._lock:
-                self._tidy()
+                was_open, self._is_open = self._is_open, True
                 try:
+                    if not was_open:
+                        self._tidy()
                     yield self
                 finally:
-                    told, self._told = self._told, []
+                    if not was_open:
+                        told, self._told = self._told, []
+                    self._is_open = was_open
         finally:
             for waiter, ending in told:
                 if waiter.set_running_or_notify_cancel():
@@ -82,7 +88,7 @@ class Store:
 
     def every(self) -> Iterator[Entry]:
         """Yield all jobs that are known."""
-        return itertools.chain(self.entries.values(), self.over.values())
+        return iter([*self.entries.values(), *self.over.values()])
 
     def select(self, queue: str, status: str) -> list[Entry]:
         """Return the jobs of a queue at that place, in line.
@@ -97,7 +103,7 @@ class Store:
 
     def select_all(self, queues: Collection[str], status: str) -> list[Entry]:
         """Return the jobs of these queues at that place, in line."""
-        entries = self.entries.values()
+        entries = list(self.entries.values())
         found = [entry for entry in entries if entry.status == status and entry.message.queue in queues]
         return sorted(found, key=lambda entry: entry.seq)
 
@@ -144,7 +150,11 @@ class Store:
     def _tidy(self) -> None:
         """Let what is due be ready, and forget what was kept for long enough."""
         now = now_ms()
-        due = [each for each in self.entries.values() if each.status == "delayed" and (each.message.due or 0) <= now]
+        due = [
+            each
+            for each in list(self.entries.values())
+            if each.status == "delayed" and (each.message.due or 0) <= now
+        ]
         for entry in due:
             entry.status = "ready"
         if due:  # whoever looked before asks when the next one is due, and these are no longer among them

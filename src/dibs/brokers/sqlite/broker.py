@@ -14,18 +14,21 @@ from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
+from dibs.brokers.sqlite.deadlocks import is_held, refuse_deadlock
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
 from dibs.brokers.sqlite.opened import Opened
-from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
 from dibs.facts import Facts
+from dibs.ledger import tables
 from dibs.ledger.tables import SCHEMA_VERSION
 from dibs.message import Message, now_ms
 from dibs.outcome import Cause, DeadLetter
 from dibs.selection import EVERY, Selection
+from dibs.spelling import nearest
 from dibs.url import Address
 
 #: SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error text.
@@ -72,8 +75,9 @@ class SqliteBroker:
         self._may_share = address.options.get("share") == "1"
         self._is_unsafe = address.options.get("unsafe_fs") == "1"
         self._opened: Opened | None = None
+        self._is_path_checked = False
         #: Per process, as a fork may happen while another thread holds it.
-        self._opening: dict[int, threading.Lock] = {}
+        self._opening: dict[int, threading.RLock] = {}
         self._ledger = SqliteLedger(self._open, prefix=self._prefix)
 
     @property
@@ -88,12 +92,16 @@ class SqliteBroker:
 
     def declare(self, queues: Sequence[Queue]) -> None:
         """Make these queues, where they don't exist."""
+        if self._is_interrupted():
+            self._send_aside(Handover((), {self._prefix + queue.name for queue in queues}, 0))
+            return
         opened = self._open()
         with opened.connection() as connection:
             with opened.store.read():
                 known = {name for name, _ in connection.execute(counts.NAMES)}
             missing = [(stored,) for queue in queues if (stored := self._prefix + queue.name) not in known]
             if missing:
+                refuse_deadlock(opened.store.path)
                 with opened.store.write(connection):
                     connection.executemany(ADD_QUEUE, missing)
 
@@ -102,21 +110,29 @@ class SqliteBroker:
         if not messages:
             return
         handover = self._to_handover(messages)
-        self._open().commits.send(handover)
+        if self._is_interrupted():
+            self._send_aside(handover)
+        else:
+            self._open().commits.send(handover)
 
-    def send_in(self, connection: sqlite3.Connection, messages: Sequence[Message]) -> None:
+    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Store messages in the caller's own transaction on the same file: they are jobs once he commits.
 
         Where no transaction is open one is begun, as the `sqlite3` module itself does before an INSERT. Idle
         workers notice the jobs within a second of the commit. Automatic checkpoints are switched off on the
-        connection, see `Store.connect`; workers make them.
+        connection, see `open_connection`; workers make them. See `foreign.unwrap` for the kinds of connections.
 
         Raises:
             UsageError: the connection is to another file, or commits by itself and is in no transaction.
-            StoreUnusable: the file has no tables of dibs', or those of a newer one.
+            StoreUnusable: the file may not be shared, or has the tables of another version.
             JobExists: an id is taken; nothing was stored, and the transaction stands as it was.
         """
-        foreign.store_in(self._open().store, connection, self._to_handover(messages))
+        handover, unwrapped = self._to_handover(messages), foreign.unwrap(connection)
+        if not unwrapped.in_transaction:
+            self._open()  # switches to WAL and migrates, which would wait for an open transaction
+        elif not self._is_path_checked:
+            self._check_path()
+        foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
 
     def consume(self, queues: Sequence[str], *, limit: int) -> SqliteConsumer:
         """Begin to receive from these queues."""
@@ -159,14 +175,20 @@ class SqliteBroker:
 
     def drop(self, queue: str, selection: Selection) -> int:
         """Delete dead letters for good."""
-        return self._dead_letters(queue).drop(selection)
+        count = self._dead_letters(queue).drop(selection)
+        if count:
+            self._open().erase_log()
+        return count
 
     def purge(self, queue: str, *, state: State) -> int:
         """Delete all messages of `queue` in that state."""
         opened = self._open()
         with opened.connection() as connection:
             stored = self._check(connection, queue)
-            return counts.purge(opened.store, connection, opened.waiters, stored, state)
+            count = counts.purge(opened.store, connection, opened.waiters, stored, state)
+        if count:
+            opened.erase_log()
+        return count
 
     def pause(self, queue: str) -> None:
         """Have no worker take a job of this queue any more, until `resume`. See `Broker.pause`."""
@@ -194,6 +216,8 @@ class SqliteBroker:
             for worker in {receipt >> CLAIM_BITS for receipt in requested.receipts}:
                 poke(fifo_path(opened.store.directory, worker), CANCELS)
             answers |= requested.answers
+            if requested.has_private:
+                opened.erase_log()
         return answers
 
     @property
@@ -231,12 +255,27 @@ class SqliteBroker:
         if opened is not None:
             opened.close()
 
+    def _is_interrupted(self) -> bool:
+        """Tell whether this call comes from a signal handler or finalizer that interrupted another call."""
+        opened = self._opened
+        return any(map(is_held, list(self._opening.values()))) if opened is None else opened.is_held()
+
+    def _send_aside(self, handover: Handover) -> None:
+        """Store jobs without the locks of the interrupted call. Idle workers notice them within a second."""
+        foreign.store_aside(handover, self._check_path(), timeout=self._timeout, may_share=self._may_share)
+
+    def _check_path(self) -> Path:
+        path = Path(os.path.realpath(self._path))
+        check_path(path, may_create=self._may_create, is_checked=not (self._is_unsafe or self._is_path_checked))
+        self._is_path_checked = True
+        return path
+
     def _open(self) -> Opened:
         """Return what this process has opened, opening it first where need be."""
         opened = self._opened
         if opened is not None and opened.is_usable():
             return opened
-        with self._opening.setdefault(os.getpid(), threading.Lock()):
+        with self._opening.setdefault(os.getpid(), threading.RLock()):
             opened = self._opened
             if opened is None or not opened.is_usable():
                 self.close()
@@ -261,8 +300,11 @@ class SqliteBroker:
         stored = self._prefix + queue
         with self._open().store.read():
             found = connection.execute(_KNOWS, (stored,)).fetchone()
-        if found is None:
-            raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. `dibs queues` lists those that exist.")
+            if found is None:
+                names = tables.queues(connection, prefix=self._prefix)
+                close = " or ".join(map(repr, nearest(queue, names)))
+                advice = f"Did you mean {close}?" if close else "`dibs queues` lists those that exist."
+                raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")
         return stored
 
     def _to_handover(self, messages: Sequence[Message]) -> Handover:

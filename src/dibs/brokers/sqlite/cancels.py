@@ -21,7 +21,7 @@ _RUNNING, _DEAD = 2, 3
 
 # Served by the index of the ids.
 _FIND = """
-SELECT id, state, ifnull(receipt, 0) FROM dibs_jobs
+SELECT id, state, ifnull(receipt, 0), private FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
 _ASK = "INSERT OR IGNORE INTO dibs_cancels (job, asked) VALUES (?, ?)"
@@ -29,6 +29,7 @@ _ASKED = "SELECT job FROM dibs_cancels"
 # Each is served by the index of the ids: there are few requests. The plus signs keep SQLite from the states' indexes.
 _CANCEL = """
 UPDATE dibs_jobs SET state = 5, started = NULL, ended = ?1, worker = NULL,
+       properties = nullif(rtrim(properties), '{}'),
        note = iif(private, ?2, NULL), error = iif(private, NULL, error), body = iif(private, x'', body)
 WHERE id IN (SELECT job FROM dibs_cancels) AND +state IN (0, 1) AND keep > 0 RETURNING id
 """
@@ -55,6 +56,7 @@ class Requested(NamedTuple):
     cancelled: list[str]
     #: Receipts of those that run.
     receipts: list[int]
+    has_private: bool
 
 
 def request(connection: sqlite3.Connection, ids: Sequence[str], *, prefix: str) -> Requested:
@@ -62,15 +64,17 @@ def request(connection: sqlite3.Connection, ids: Sequence[str], *, prefix: str) 
     now = now_ms()
     answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
     receipts: list[int] = []
-    for job_id, state, receipt in connection.execute(_FIND, (json.dumps(list(ids)), prefix)).fetchall():
+    has_private = False
+    for job_id, state, receipt, private in connection.execute(_FIND, (json.dumps(list(ids)), prefix)).fetchall():
         if state >= _DEAD:
             answers[job_id] = "over"
             continue
         answers[job_id] = "requested" if state == _RUNNING else "cancelled"
+        has_private |= bool(private)
         connection.execute(_ASK, (job_id, now))
         if state == _RUNNING:
             receipts.append(receipt)
-    return Requested(answers, carry_out(connection), receipts)
+    return Requested(answers, carry_out(connection), receipts, has_private)
 
 
 def asked(connection: sqlite3.Connection) -> set[str]:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.files import Files
-from dibs.brokers.sqlite.transactions import roll_back
+from dibs.brokers.sqlite.transactions import roll_back, take_write_lock
 
 #: Pages that this process may write before it copies the WAL into the database. Larger means rarer fsyncs of the
 #: database file; reading slows down as the WAL grows.
@@ -63,7 +63,7 @@ class Checkpoints:
         """
         with self._mutex:
             try:
-                self._gate.execute("BEGIN IMMEDIATE")
+                take_write_lock(self._gate)
                 if self._files.find_changed() is None or self._files.has_lost_wal():
                     connection.execute(_CHECKPOINT).fetchone()
                 elif self._files.has_successor():

@@ -46,12 +46,13 @@ ORDER BY priority DESC, seq LIMIT ?2
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
 #: Both in one, with which a single job is had sooner, and a hundred later. Nothing is taken where the schema is not
-#: version 3, or a job is due that may go first.
+#: version 3, or a job is due that may go first. Newer SQLite would turn an EXISTS for the version into a join,
+#: and then sort all ready jobs.
 CLAIM_ALONE = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
         AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
-        AND EXISTS (SELECT 1 FROM dibs_meta WHERE version = 3)
+        AND (SELECT version FROM dibs_meta) = 3
         AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
     ORDER BY priority DESC, seq LIMIT ?3)
 RETURNING {_COLUMNS}
@@ -79,7 +80,10 @@ UPDATE dibs_jobs SET state = 3, receipt = NULL, started = ?, ended = ?, worker =
 WHERE seq = ? AND receipt = ?
 """
 # What is not kept is taken out before the outcome is recorded: SQLite writes a row anew as a whole with each change.
-_EMPTY = "UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error) WHERE seq = ? AND receipt = ?"
+_EMPTY = """
+UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error), properties = nullif(rtrim(properties), '{}')
+WHERE seq = ? AND receipt = ?
+"""
 _DROP_BODY = "DELETE FROM dibs_bodies WHERE job = ?"
 _ADD_RUN = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VALUES (?, ?, ?, ?, ?, 'retry', ?)
@@ -111,6 +115,8 @@ class Recorded(NamedTuple):
     lost: list[Delivery]
     #: Minutes whose waiting jobs are to be counted.
     begun: list[history.Begun]
+    #: A private job was done or cancelled.
+    has_private: bool
 
 
 class Glance(NamedTuple):
@@ -175,7 +181,7 @@ def settle(connection: sqlite3.Connection, outcomes: Settled, *, prefix: str, wo
         records = _Records(held, prefix=prefix, worker=worker)
         records.write(connection)
     connection.execute("RELEASE settle")
-    return Recorded(lost, records.begun)
+    return Recorded(lost, records.begun, records.has_private)
 
 
 def note(connection: sqlite3.Connection, notes: Sequence[tuple[Delivery, Note]], *, worker: str) -> None:
@@ -221,6 +227,9 @@ class _Records:
         #: Bodies of those that come again.
         self._bodies: list[tuple[str, bytes]] = []
         self._logs: list[tuple[str, str]] = []
+        #: Ids of finished jobs with a large body that is not private.
+        self._large: list[tuple[str]] = []
+        self.has_private = False
         self._tally = Tally()
         self.begun: list[history.Begun] = []
         self._tally.add_all(outcomes, prefix=prefix, now=self._now)
@@ -236,6 +245,8 @@ class _Records:
 
     def write(self, connection: sqlite3.Connection) -> bool:
         """Record them; tell whether each found its delivery. If not, the caller rolls back."""
+        if self._large:
+            _drop_unerased(connection, self._large)
         if self._emptied:
             connection.executemany(_EMPTY, [delivery.receipt for delivery in self._emptied])
             connection.executemany(_DROP_BODY, [(delivery.message.id,) for delivery in self._emptied])
@@ -268,6 +279,8 @@ class _Records:
     def _add(self, delivery: Delivery, outcome: Outcome) -> None:
         match outcome:
             case Done(result, note, run):
+                if rows.is_apart(delivery.message):
+                    self._large.append((delivery.message.id,))
                 if self._is_kept(delivery, run):
                     message = delivery.message
                     if message.is_private:
@@ -294,6 +307,7 @@ class _Records:
     def _is_kept(self, delivery: Delivery, run: Run | None) -> bool:
         """Tell whether a job that is over is remembered, and see to what is not kept of it."""
         message = delivery.message
+        self.has_private |= message.is_private
         if message.keep <= 0:
             self._removed.append(delivery.receipt)
             self._forgotten.append(message.id)
@@ -324,6 +338,15 @@ class _Records:
     def _times(self, run: Run | None) -> tuple[int | None, int, str]:
         """Return when it began, if anything ran, when it ended, and whose it was."""
         return (None, self._now, self._worker) if run is None else (run.started, run.ended, self._worker)
+
+
+def _drop_unerased(connection: sqlite3.Connection, ids: list[tuple[str]]) -> None:
+    """Delete large bodies without overwriting their pages, which would triple the cost of such a job."""
+    try:
+        connection.execute("PRAGMA secure_delete = FAST")
+        connection.executemany(_DROP_BODY, ids)
+    finally:
+        connection.execute("PRAGMA secure_delete = ON")
 
 
 def _encode_log(lines: Sequence[str]) -> str:

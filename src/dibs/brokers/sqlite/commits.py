@@ -10,6 +10,7 @@ hands over is told that it is stored when it is on the disk.
 from __future__ import annotations
 
 import json
+import math
 import sqlite3
 import threading
 import time
@@ -19,7 +20,7 @@ from contextlib import suppress
 from itertools import groupby, pairwise
 from pathlib import Path
 
-from dibs.brokers.sqlite import rows
+from dibs.brokers.sqlite import deadlocks, rows
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.wake import Board
@@ -98,7 +99,7 @@ class Commits:
         self._timeout = timeout
         self._connection = store.connect(synchronous="NORMAL", is_hasty=True)
         #: Held by the thread that stores.
-        self.turn = threading.Lock()
+        self.turn = threading.RLock()
         self._waiting: deque[Handover] = deque()
         #: How many there were at the last commit: those that were stored, and those that had come meanwhile.
         self._crowd = 1
@@ -127,6 +128,7 @@ class Commits:
     def _wait(self, handover: Handover) -> bool:
         """Wait for others to store this; True: it is this thread's turn to do so."""
         deadline = time.monotonic() + self._timeout
+        check_at = time.monotonic() + deadlocks.PATIENCE
         handover.bell = threading.Lock()
         handover.bell.acquire()
         try:
@@ -136,6 +138,9 @@ class Commits:
             while not handover.is_over:
                 if self.turn.acquire(blocking=False):
                     return True
+                if time.monotonic() >= check_at:  # the thread that has the turn may be waiting for this one
+                    check_at = math.inf
+                    self._refuse_deadlock(handover)
                 left = deadline - time.monotonic()
                 if left <= 0:
                     self._withdraw(handover)
@@ -145,6 +150,13 @@ class Commits:
                 self._waiting.remove(handover)
             raise
         return False
+
+    def _refuse_deadlock(self, handover: Handover) -> None:
+        try:
+            deadlocks.refuse_deadlock(self._store.path)
+        except deadlocks.Deadlock as error:
+            handover.error = error  # another thread may have gathered it, and must not store it later
+            raise
 
     def _call_next(self) -> None:
         """Wake the first of those that wait, whose turn it may be."""
@@ -180,7 +192,7 @@ class Commits:
         except FAULTS as error:
             raise _fault(self._connection, handover, self._store.path, error) from error
         except DibsError as error:
-            handover.error = _outcome(handover, self._store.path, error)
+            handover.error = outcome_of(handover, self._store.path, error)
         finally:
             self._crowd += len(self._waiting)
         return True
@@ -193,14 +205,16 @@ class Commits:
             with self._store.write(self._connection, size=sum(handover.size for handover in batch)):
                 for name in queues:
                     self._connection.execute(ADD_QUEUE, (name,))
-                self._insert(batch)
+                self._insert([each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
                 for handover in batch:
                     handover.is_inserted = handover.error is None
             self._known_queues |= queues
             self._finish(batch)
+        except deadlocks.Deadlock:
+            raise  # the other threads take the turn themselves
         except DibsError as error:
             for handover in batch:
-                handover.error = handover.error or _outcome(handover, self._store.path, error)
+                handover.error = handover.error or outcome_of(handover, self._store.path, error)
         self._crowd = len(batch) + len(self._waiting)
         for handover, follower in pairwise(batch):
             handover.follower = follower
@@ -296,7 +310,7 @@ def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Hand
         connection.executemany(rows.INSERT_BODY, bodies)
 
 
-def _outcome(handover: Handover, path: Path, error: DibsError) -> DibsError:
+def outcome_of(handover: Handover, path: Path, error: DibsError) -> DibsError:
     """Return the error of a commit, or the doubt in which it leaves those who hand over."""
     is_doubtful = isinstance(error, BrokerError) and is_uncertain(error)
     return _doubt(handover, path, error.__cause__) if is_doubtful else error

@@ -37,6 +37,8 @@ _RETURNING = (RetryIn, Released)
 _PRUNED_AT_ONCE, _PRUNE_EVERY = 500, 1.0
 #: A worker that waits for jobs rests so many times as long as that took, and goes on.
 _PRUNE_REST = 4
+#: Seconds between two erasures of finished private jobs from the WAL. Each costs a checkpoint.
+_ERASE_EVERY = 2.0
 
 
 class SqliteConsumer:
@@ -77,6 +79,8 @@ class SqliteConsumer:
         #: Jobs that have ended since the last pruning, where that left some over.
         self._ended = 0
         self._is_behind = False
+        self._has_private_remains = False
+        self._next_erasure = 0.0
         #: Not closed yet.
         self.is_open = True
         with store.read():
@@ -118,6 +122,9 @@ class SqliteConsumer:
         if self._membership.tend():
             self._look_for_cancels()
         self._prune()
+        if self._has_private_remains and time.monotonic() >= self._next_erasure:
+            self._next_erasure = time.monotonic() + _ERASE_EVERY
+            self._has_private_remains = not self._store.erase_log(self._connection)
         if self._is_unsure and limit > 0:
             self._board.wait(slot, self._membership.id, self._mask)
         is_told = self._board.is_waiting(slot)  # of all that the look does not find
@@ -147,6 +154,7 @@ class SqliteConsumer:
             with self._store.write(self._connection, size=_size(mine)):
                 recorded = claims.settle(self._connection, mine, prefix=self._prefix, worker=name)
             lost += recorded.lost
+            self._has_private_remains |= recorded.has_private
             if recorded.begun:
                 self._depths.count(recorded.begun)
             self._waiters.wake(each.message.id for each, _ in mine)
@@ -196,6 +204,9 @@ class SqliteConsumer:
         self._depths.close()
         try:
             self._membership.leave()
+            if self._has_private_remains:
+                with suppress(BrokerError):  # later writes overwrite the WAL
+                    self._store.erase_log(self._connection)
         finally:
             self._store.disconnect(self._connection)
 

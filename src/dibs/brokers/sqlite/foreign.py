@@ -1,27 +1,59 @@
-"""Jobs in a transaction that is not dibs' own."""
+"""Stores jobs on a connection that does not belong to the store, and takes none of the store's locks.
+
+The connection may already hold the write lock, so missing tables are created in its transaction too.
+"""
 
 from __future__ import annotations
 
 import sqlite3
+import time
+from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
-from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover, insert
-from dibs.brokers.sqlite.store import Store
-from dibs.errors import DibsError, UsageError
+from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover, insert, outcome_of
+from dibs.brokers.sqlite.deadlocks import file_of
+from dibs.brokers.sqlite.errors import Busy, translated
+from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, has_tables, open_connection
+from dibs.brokers.sqlite.transactions import begin
+from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
+from dibs.ledger import tables
 
 
-def store_in(store: Store, connection: sqlite3.Connection, handover: Handover) -> None:
-    """Insert what is handed over on the caller's connection. See `SqliteBroker.send_in`."""
+def unwrap(given: Any) -> sqlite3.Connection:
+    """Return the `sqlite3` connection behind a SQLAlchemy session or connection, or `given` if it is one itself."""
+    found = given
+    if not hasattr(found, "stream"):  # only the asyncio classes have it
+        if hasattr(found, "get_bind"):
+            found = found.connection()
+        if hasattr(found, "exec_driver_sql"):
+            if not found.in_transaction():
+                found.begin()  # otherwise its commit() does nothing, and the jobs are lost
+            found = found.connection.dbapi_connection
+    if not isinstance(getattr(found, "in_transaction", None), bool):
+        raise UsageError(
+            "enqueue_in needs a sqlite3 connection, or a synchronous SQLAlchemy session or connection that uses "
+            f"sqlite3. It got {type(found).__module__}.{type(found).__name__}."
+        )
+    connection: sqlite3.Connection = found
+    return connection
+
+
+def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, may_share: bool) -> None:
+    """Insert jobs in the connection's transaction. See `SqliteBroker.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
-    with store.read():
-        _check_file(store, cursor)
+    with translated(path):
+        _check_file(connection, path)
         cursor.execute("PRAGMA wal_autocheckpoint = 0")
         has_begun = _begin(connection, cursor)
         try:
-            store.check_version(cursor)
+            if not has_tables(cursor):
+                check_owner(cursor, path, may_share=may_share)
+                _create_tables(connection)
+            check_known(cursor, path)
             cursor.executemany(ADD_QUEUE, [(name,) for name in handover.queues])
-            insert(cursor, handover, path=store.path)
+            insert(cursor, handover, path=path)
             if handover.error is not None:
                 raise handover.error
         except (DibsError, sqlite3.Error):
@@ -30,14 +62,39 @@ def store_in(store: Store, connection: sqlite3.Connection, handover: Handover) -
             raise
 
 
-def _check_file(store: Store, cursor: sqlite3.Cursor) -> None:
-    places = {name: path for _, name, path in cursor.execute("PRAGMA database_list")}
-    main = places["main"]
-    if not main or not Path(main).samefile(store.path):
+def store_aside(handover: Handover, path: Path, *, timeout: float, may_share: bool) -> None:
+    """Commit jobs on a new connection, for a thread that was interrupted while it held the store's locks."""
+    try:
+        with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:
+            connection.execute("PRAGMA busy_timeout = 0")
+            begin(connection, time.monotonic() + timeout, timeout, is_hasty=True, patience=0.0)
+            store_in(connection, handover, path, may_share=may_share)
+            connection.execute("COMMIT")
+    except Busy as busy:
+        raise BrokerBusy(busy_text(path, timeout)) from busy
+    except StoreUnusable as error:
+        raise outcome_of(handover, path, error) from error.__cause__
+
+
+def _check_file(connection: sqlite3.Connection, path: Path) -> None:
+    main = file_of(connection)
+    if not main or not path.samefile(main):
         raise UsageError(
-            f"The connection is to {main or 'a database in memory'}, the app's jobs are in {store.path}. Use a "
+            f"The connection is to {main or 'a database in memory'}, the app's jobs are in {path}. Use a "
             "connection to the same file, or enqueue without one."
         )
+
+
+def _create_tables(connection: sqlite3.Connection) -> None:
+    """Create all tables or none: the caller may catch an error and commit."""
+    connection.execute("SAVEPOINT dibs_tables")
+    try:
+        tables.create(connection)
+    except BaseException:
+        with suppress(sqlite3.Error):  # some errors end the transaction
+            connection.execute("ROLLBACK TO dibs_tables")
+        raise
+    connection.execute("RELEASE dibs_tables")
 
 
 def _begin(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:

@@ -15,10 +15,10 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from dibs.brokers.sqlite.locks import writers
 
@@ -28,12 +28,16 @@ _LOCKS = (("", 0x40000002, 510), ("-shm", 128, 1))
 
 #: Seconds that a fork waits for a thread that may itself wait for another process.
 _PATIENCE = 0.5
-#: The same where a transaction has begun. It ends before that, unless it is the forking thread's own, which a signal
-#: handler has interrupted.
+#: The same where a transaction has begun.
 _LONG_PATIENCE = 10.0
 #: The same where this process has the write lock and none of those shows it: for a transaction of a single statement,
 #: or one of the program's own, which the forking thread may be in.
 _SOME_PATIENCE = 2.0
+
+
+class _Owner(Protocol):
+    #: Not `Connection.in_transaction`: in newer SQLite that blocks, with the GIL, while the connection waits.
+    in_transaction: set[sqlite3.Connection]
 
 
 class _Database(NamedTuple):
@@ -41,31 +45,28 @@ class _Database(NamedTuple):
 
     path: Path
     #: Held by threads while they use it, in the order in which they take them.
-    mutexes: Sequence[threading.Lock]
-    connections: Collection[sqlite3.Connection]
+    mutexes: Sequence[threading.RLock]
     #: Of the process that has opened it.
     pid: int
 
 
 #: The databases that are open, by who has opened them.
-_opened: weakref.WeakKeyDictionary[object, _Database] = weakref.WeakKeyDictionary()
+_opened: weakref.WeakKeyDictionary[_Owner, _Database] = weakref.WeakKeyDictionary()
 #: Their mutexes that are held for a fork.
-_halted: list[threading.Lock] = []
+_halted: list[threading.RLock] = []
 
 #: Held during a fork, and by whoever must not see one. One for the process: what is to be done at a fork can't be
 #: taken back, so that it would pile up in a program that opens one broker after the other.
 NO_FORK = threading.RLock()
 
 
-def register(
-    owner: object, path: Path, mutexes: Sequence[threading.Lock], connections: Collection[sqlite3.Connection]
-) -> None:
+def register(owner: _Owner, path: Path, mutexes: Sequence[threading.RLock]) -> None:
     """See to it that children which are forked from now on keep this database open, too, and can write to it."""
     with NO_FORK:
-        _opened[owner] = _Database(path, mutexes, connections, os.getpid())
+        _opened[owner] = _Database(path, mutexes, os.getpid())
 
 
-def unregister(owner: object) -> None:
+def unregister(owner: _Owner) -> None:
     """Say that it is closed."""
     with NO_FORK:
         _opened.pop(owner, None)
@@ -75,24 +76,21 @@ def _halt_all() -> None:
     """Wait until no thread uses a database, and let none begin."""
     NO_FORK.acquire()
     begun = time.monotonic()
-    for database in list(_opened.values()):
+    for owner, database in list(_opened.items()):
         if database.pid == os.getpid():
-            _halted.extend(mutex for mutex in database.mutexes if _halt(mutex, database, begun))
+            _halted.extend(mutex for mutex in database.mutexes if _halt(mutex, owner, database, begun))
 
 
-def _halt(mutex: threading.Lock, database: _Database, begun: float) -> bool:
+def _halt(mutex: threading.RLock, owner: _Owner, database: _Database, begun: float) -> bool:
     while not mutex.acquire(timeout=_PATIENCE):
-        if time.monotonic() - begun > _patience_with(database):
+        if time.monotonic() - begun > _patience_with(owner, database):
             return False
     return True
 
 
-def _patience_with(database: _Database) -> float:
+def _patience_with(owner: _Owner, database: _Database) -> float:
     """Return how many seconds the thread that uses it just now is worth."""
-    try:
-        if any(connection.in_transaction for connection in list(database.connections)):
-            return _LONG_PATIENCE
-    except sqlite3.ProgrammingError:  # closed just now: its thread goes on
+    if owner.in_transaction:
         return _LONG_PATIENCE
     return _SOME_PATIENCE if os.getpid() in writers(database.path) else 0.0
 

@@ -130,8 +130,10 @@ class SqliteLedger:
         with opened.connection() as connection, opened.store.read():
             connection.execute("BEGIN")
             try:
+                opened.store.in_transaction.add(connection)
                 yield connection
             finally:
+                opened.store.in_transaction.discard(connection)
                 connection.execute("ROLLBACK")
 
 

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from dibs.brokers.sqlite.deadlocks import refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.owner import open_file
 
@@ -34,7 +35,7 @@ class Line:
         self._files = (directory / "door", directory / "line")
         self._door, self._line = (open_file(path) for path in self._files)
         #: Held by the thread whose turn it is, or that waits for it.
-        self.mutex = threading.Lock()
+        self.mutex = threading.RLock()
         self._patience = _PATIENCE
         self._waiting: _Place | None = None
         #: How this process has the turn, for the thread that holds the mutex: by its own files, by a place that was
@@ -57,6 +58,7 @@ class Line:
         Raises:
             Busy: other threads of this process kept their turns until then.
         """
+        refuse_reentry(self.mutex)
         if not self.mutex.acquire(blocking=False) and not self.mutex.acquire(
             timeout=max(0.0, deadline - time.monotonic())
         ):

@@ -29,6 +29,7 @@ from dibs.brokers.sqlite.ring import HAS_EPOLL, Ring
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import MEMBERS, Board, fifo_path, poke
+from dibs.commands import shell
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.message import now_ms
 
@@ -56,6 +57,7 @@ INSERT INTO dibs_workers (slot, host, pid, boot, started, lock, queues) VALUES (
 """
 _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
+_DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
 _OTHERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers WHERE id <> ? ORDER BY id"
 # Each is served by dibs_running: one worker's receipts are a range.
 _ADD_LOST_RUNS = """
@@ -244,14 +246,12 @@ class Membership:
             self._reported.add(worker.id)
             _LOG.warning(
                 "Nobody can tell whether a worker lives: its lock file is missing, was replaced or can't be opened. "
-                'What it holds stays with it until it ends in order. If it is dead, say so: sqlite3 %s "UPDATE '
-                "dibs_workers SET boot = 'over' WHERE id = %d\" worker=%d host=%s pid=%d lock=%s",
-                self._store.path,
-                worker.id,
+                "It keeps its jobs until it stops. worker=%d host=%s pid=%d lock=%s If it is dead, run: %s",
                 worker.id,
                 worker.host,
                 worker.pid,
                 lock_path(self._store.directory, worker.id),
+                shell("sqlite3", str(self._store.path), _DECLARE_DEAD.format(worker.id)),
             )
         return False
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 
 from dibs.brokers.sqlite.commits import Commits
 from dibs.brokers.sqlite.consumer import SqliteConsumer
+from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters, Waiting
 from dibs.brokers.sqlite.wake import Board
+from dibs.closing import close_with
 from dibs.errors import BrokerError
 
 
@@ -37,17 +39,28 @@ class Opened:
         """Tell whether this is this process's own, and still the file at that path."""
         return self.store.pid == os.getpid() and not self.store.is_replaced
 
+    def is_held(self) -> bool:
+        """Tell whether the calling thread holds a lock that a send may need."""
+        return is_held(self.commits.turn) or is_held(self.store.line.mutex) or is_held(self.store.lending)
+
     @contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:
         """Lend the connection for everything but sending, to one thread at a time."""
+        refuse_reentry(self.store.lending)
         with self.store.lending:
             yield self._connection
+
+    def erase_log(self) -> None:
+        """Try once to erase deleted jobs from the WAL. If that fails, later writes overwrite them."""
+        with suppress(BrokerError), self.connection() as connection:
+            self.store.erase_log(connection)
 
     def waiting(self, prefix: str) -> Waiting:
         """Return what this process waits with for jobs of its namespace to end: a thread, from the first time on."""
         with self.store.lending:
             if self._waiting is None:
                 self._waiting = Waiting(self.store, self.waiters, prefix=prefix)
+                close_with(self, self._waiting)
             return self._waiting
 
     def _close_store(self) -> None:

@@ -54,6 +54,9 @@ VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 #: Takes what `bodies` returns. What stands there already is the same job's: it comes again.
 INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 
+#: Follows the JSON of a private job's properties and pushes its errors and body onto overflow pages. SQLite erases
+#: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
+_PADDING = " " * 4096
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _PACKER = msgspec.msgpack.Encoder()
 
@@ -122,7 +125,7 @@ def _to_shared(message: Message, prefix: str) -> Row | None:
         return None
     if message.attempt != 1 or message.crashes or message.is_suspect or message.error is not None:
         return None
-    if message.headers or message.properties:
+    if message.headers or message.properties or message.is_private:
         return None
     return (
         prefix + message.queue,
@@ -136,6 +139,7 @@ def _to_shared(message: Message, prefix: str) -> Row | None:
 
 def to_row(message: Message, queue: str, *, state: int, due: int | None) -> Row:
     """Return the values for INSERT. `queue` has the namespace."""
+    properties = msgspec.json.encode(message.properties).decode() if message.properties else None
     return (
         message.id,
         queue,
@@ -153,15 +157,20 @@ def to_row(message: Message, queue: str, *, state: int, due: int | None) -> Row:
         message.task,
         message.content_type,
         ENCODER.encode(message.headers).decode() if message.headers else None,
-        msgspec.json.encode(message.properties).decode() if message.properties else None,
+        (properties or "{}") + _PADDING if message.is_private else properties,
         message.error,
-        message.body if len(message.body) <= BODY_BYTES else b"",
+        b"" if is_apart(message) else message.body,
     )
+
+
+def is_apart(message: Message) -> bool:
+    """Tell whether the body is stored in `dibs_bodies`. A private one never is: see `_PADDING`."""
+    return len(message.body) > BODY_BYTES and not message.is_private
 
 
 def bodies(messages: Iterable[Message]) -> list[tuple[str, bytes]]:
     """Return the values for INSERT_BODY, of those that are too large for a row."""
-    return [(message.id, message.body) for message in messages if len(message.body) > BODY_BYTES]
+    return [(message.id, message.body) for message in messages if is_apart(message)]
 
 
 def to_message(values: Sequence[Any], queue: str) -> Message:

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 from dibs.brokers.sqlite import heirs, migration
-from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints
+from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints, wal_bytes
+from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
 from dibs.brokers.sqlite.errors import FAULTS, Busy, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
@@ -62,12 +63,11 @@ class Store:
         self._hasty: set[sqlite3.Connection] = set()
         #: Another file has come to stand at `path`, or none: this one leads to jobs that nobody will find.
         self.is_replaced = False
-        with translated(self.path):
-            check_place(self.path, may_create=may_create)
-        if is_checked:
-            check_filesystem(self.path)
-        if has_removed_index(self.path):
-            raise torn(self.path, f"{self.path}-shm")
+        #: The connections that have begun a transaction.
+        self.in_transaction: set[sqlite3.Connection] = set()
+        check_path(self.path, may_create=may_create, is_checked=is_checked)
+        if Path(f"{self.path}-journal").exists():  # without WAL, a writer can block readers too
+            refuse_deadlock(self.path)
         with translated(self.path):
             self._look()
             make_directory(self.directory, self.path)
@@ -84,34 +84,16 @@ class Store:
             self._gate.execute("PRAGMA busy_timeout = 0")
             self._files = Files(self.path)
             self._checkpoints = Checkpoints(self._gate, self._files, self.path)
-        self.lending = threading.Lock()  # held by the thread that has the connection which all share
-        heirs.register(self, self.path, (self.lending, self.line.mutex), self._connections)
+        self.lending = threading.RLock()  # held by the thread that has the connection which all share
+        heirs.register(self, self.path, (self.lending, self.line.mutex))
         weakref.finalize(self, _spare, self._connections, self._files)
         # Not when Python ends: exit handlers may still hand jobs over.
-        weakref.finalize(self, _let_go, self._files, self.line).atexit = False
+        weakref.finalize(self, _let_go, self._connections, self._files, self.line, self.pid).atexit = False
 
     def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
         """Return a new connection. It ends with the store, or by `disconnect`. A hasty one never waits."""
-        connection = sqlite3.connect(
-            f"{self.path.as_uri()}?mode=rw",
-            uri=True,
-            timeout=self._timeout,
-            isolation_level=None,
-            check_same_thread=False,
-            cached_statements=128,
-        )
+        connection = open_connection(self.path, timeout=self._timeout, synchronous=synchronous)
         self._connections[connection] = self._timeout
-        # Another program may store text that is no UTF-8, and one such row would stop the whole queue.
-        connection.text_factory = operator.methodcaller("decode", "utf-8", "backslashreplace")
-        connection.execute(f"PRAGMA synchronous = {synchronous}")
-        # See `checkpoints.py`: it makes them.
-        connection.execute("PRAGMA wal_autocheckpoint = 0")
-        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
-        connection.execute("PRAGMA temp_store = MEMORY")
-        # Debian's SQLite writes every page that becomes free full of zeros first: half of the time that a large job
-        # takes. FAST overwrites what it writes anyway.
-        connection.execute("PRAGMA secure_delete = FAST")
-        connection.execute("PRAGMA cache_size = -16384")
         if is_hasty:
             self._hasty.add(connection)
             connection.execute("PRAGMA busy_timeout = 0")
@@ -148,6 +130,7 @@ class Store:
                 try:
                     # Inside, as an interrupt that came while others had the lock is raised when it is had.
                     begin(connection, deadline, timeout, is_hasty=connection in self._hasty)
+                    self.in_transaction.add(connection)
                     self._check_files()
                     self.check_version(connection)
                     yield
@@ -157,6 +140,7 @@ class Store:
                     raise
                 self._checkpoints.count(connection, size)
             finally:
+                self.in_transaction.discard(connection)
                 self.line.leave()
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:
             self._refuse(error, connection, timeout)
@@ -215,6 +199,25 @@ class Store:
         except OSError:
             with self.write(connection):  # nobody else writes meanwhile
                 self._files.write_again()
+
+    def erase_log(self, connection: sqlite3.Connection) -> bool:
+        """Remove the old versions of all pages from the database and its WAL. False: others were in the way.
+
+        The first write after a complete checkpoint restarts the WAL and truncates it. A TRUNCATE checkpoint would
+        be simpler, but it cannot run under the write lock that `checkpoints.py` needs.
+        """
+        with self.write(connection, size=WAL_BYTES):
+            pass  # the size makes a checkpoint due
+        with self.read():
+            connection.execute("PRAGMA journal_size_limit = 0")
+            try:
+                with self.write(connection):
+                    connection.execute("DELETE FROM dibs_meta")
+                    connection.execute("INSERT INTO dibs_meta (version) VALUES (?)", (SCHEMA_VERSION,))
+            finally:
+                connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+            page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
+            return wal_bytes(self.path) < 3 * page_bytes
 
     @contextmanager
     def read(self) -> Iterator[None]:
@@ -289,13 +292,14 @@ class Store:
         """Bring the file into WAL mode and see that it has dibs' tables, in this version's form."""
         try:
             if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
+                refuse_deadlock(self.path)
                 deadline = time.monotonic() + self._timeout
                 with self.line.turn(deadline):
-                    self._check_owner(connection, may_share=may_share)
+                    check_owner(connection, self.path, may_share=may_share)
                     connection.execute("PRAGMA journal_mode = WAL")
                     try:
                         begin(connection, deadline, self._timeout)
-                        if not _has_tables(connection):
+                        if not has_tables(connection):
                             tables.create(connection)
                         elif (version := _version_of(connection)) in migration.OLDER:
                             self._migrate(connection, version)
@@ -304,17 +308,8 @@ class Store:
                         roll_back(connection)
                         raise
         except Busy as busy:
-            raise BrokerBusy(self._busy_text(self._timeout)) from busy
-        self._check_known(connection)
-
-    def _check_known(self, connection: sqlite3.Connection) -> None:
-        """Raise for a schema of another version than this one's."""
-        found = _version_of(connection)
-        if found != SCHEMA_VERSION:
-            raise StoreUnusable(
-                f"{self.path} has schema version {found}; this dibs knows version {SCHEMA_VERSION} only. Another "
-                "dibs has written it: use that one here, or name another file in DIBS_URL. Nothing was changed."
-            )
+            raise BrokerBusy(busy_text(self.path, self._timeout)) from busy
+        check_known(connection, self.path)
 
     def _look(self) -> None:
         """Raise for a file that is no database, before anything is made beside it.
@@ -323,21 +318,13 @@ class Store:
         """
         connection = self.connect(synchronous="FULL")
         try:
-            _has_tables(connection)
+            has_tables(connection)
         finally:
             self.disconnect(connection)
 
     def _is_prepared(self, connection: sqlite3.Connection) -> bool:
         is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
-        return is_wal and _has_tables(connection) and _version_of(connection) not in migration.OLDER
-
-    def _check_owner(self, connection: sqlite3.Connection, *, may_share: bool) -> None:
-        tables = sorted(name for (name,) in connection.execute(_TABLES))
-        if tables and not may_share and not _has_tables(connection):
-            raise StoreUnusable(
-                f"{self.path} is a SQLite database but not dibs': it has the tables {', '.join(tables[:5])}. Name "
-                "another file in DIBS_URL, or add ?share=1 if dibs shall make its tables (dibs_…) in there."
-            )
+        return is_wal and has_tables(connection) and _version_of(connection) not in migration.OLDER
 
     def _migrate(self, connection: sqlite3.Connection, version: int) -> None:
         reader = self.connect(synchronous="FULL")
@@ -349,7 +336,7 @@ class Store:
     def _refuse(self, error: Exception, connection: sqlite3.Connection, timeout: float) -> NoReturn:
         """Raise what became of a write on this connection, in which `error` was raised."""
         if isinstance(error, Busy):
-            raise BrokerBusy(self._busy_text(timeout)) from error
+            raise BrokerBusy(busy_text(self.path, timeout)) from error
         if isinstance(error, sqlite3.Error | OSError):
             raise translate(error, self.path) from error
         self._rescue(connection)
@@ -360,16 +347,82 @@ class Store:
         with suppress(sqlite3.Error):
             self._checkpoints.make(connection)
 
-    def _busy_text(self, timeout: float) -> str:
-        pids = writers(self.path)
-        who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
-        return (
-            f"{self.path} was locked {who} for {timeout:g} s: nothing was stored. If that process is stopped, "
-            "let it go on or end it; else try again later."
+
+def check_path(path: Path, *, may_create: bool, is_checked: bool) -> None:
+    """Raise if no database may be opened at `path`. See `Store` for the options."""
+    with translated(path):
+        check_place(path, may_create=may_create)
+    if is_checked:
+        check_filesystem(path)
+    if has_removed_index(path):
+        raise torn(path, f"{path}-shm")
+
+
+def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", "NORMAL"]) -> sqlite3.Connection:
+    """Open an existing database with the settings that all of dibs' connections have."""
+    connection = sqlite3.connect(
+        f"{path.as_uri()}?mode=rw",
+        uri=True,
+        timeout=timeout,
+        isolation_level=None,
+        check_same_thread=False,
+        cached_statements=128,
+        factory=OwnConnection,
+    )
+    # Another program may store text that is no UTF-8, and one such row would stop the whole queue.
+    connection.text_factory = operator.methodcaller("decode", "utf-8", "backslashreplace")
+    try:
+        connection.execute(f"PRAGMA synchronous = {synchronous}")
+        # See `checkpoints.py`: it makes them.
+        connection.execute("PRAGMA wal_autocheckpoint = 0")
+        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
+        connection.execute("PRAGMA temp_store = MEMORY")
+        # Each change of a private job's row frees the pages that held its arguments. FAST would not erase them.
+        connection.execute("PRAGMA secure_delete = ON")
+        connection.execute("PRAGMA cache_size = -16384")
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> None:
+    """Raise for a schema of another version than this one's."""
+    found = _version_of(connection)
+    if found != SCHEMA_VERSION:
+        raise StoreUnusable(
+            f"{path} has schema version {found}; this dibs knows version {SCHEMA_VERSION} only. Another "
+            "dibs has written it: use that one here, or name another file in DIBS_URL. Nothing was changed."
         )
 
 
-def _has_tables(connection: sqlite3.Connection) -> bool:
+def check_owner(connection: sqlite3.Connection | sqlite3.Cursor, path: Path, *, may_share: bool) -> None:
+    """Raise for another program's database, unless dibs may share it."""
+    tables = sorted(name for (name,) in connection.execute(_TABLES))
+    if tables and not may_share and not has_tables(connection):
+        raise StoreUnusable(
+            f"{path} is a SQLite database but not dibs': it has the tables {', '.join(tables[:5])}. Name "
+            "another file in DIBS_URL, or add ?share=1 if dibs shall make its tables (dibs_…) in there."
+        )
+
+
+def busy_text(path: Path, timeout: float) -> str:
+    """Return the message for a write that timed out."""
+    pids = writers(path)
+    if os.getpid() in pids:
+        return (
+            f"{path} was locked by process {os.getpid()}, which is this one, for {timeout:g} s: nothing was stored. "
+            "Commit its open transaction first, or store the job in it with app.enqueue_in()."
+        )
+    who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
+    return (
+        f"{path} was locked {who} for {timeout:g} s: nothing was stored. If that process is stopped, "
+        "let it go on or end it; else try again later."
+    )
+
+
+def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
+    """Tell whether the database has dibs' tables."""
     return ("dibs_meta",) in connection.execute(_TABLES).fetchall()
 
 
@@ -384,8 +437,11 @@ def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
         _leave_open(connections)
 
 
-def _let_go(files: Files, line: Line) -> None:
-    """Close what is no connection."""
+def _let_go(connections: Iterable[sqlite3.Connection], files: Files, line: Line, pid: int) -> None:
+    """Close the connections and files of a store that was garbage-collected."""
+    if pid == os.getpid() and not files.is_torn():
+        for connection in connections:
+            connection.close()
     files.close()
     line.forget()
 

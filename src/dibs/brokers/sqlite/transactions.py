@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import sqlite3
+import threading
 import time
 from contextlib import suppress
+from pathlib import Path
 
+from dibs.brokers.sqlite.deadlocks import PATIENCE, OwnConnection, file_of, refuse_deadlock
 from dibs.brokers.sqlite.errors import Busy, is_busy
 
 
-def begin(connection: sqlite3.Connection, deadline: float, timeout: float, *, is_hasty: bool = False) -> None:
+def begin(
+    connection: sqlite3.Connection,
+    deadline: float,
+    timeout: float,
+    *,
+    is_hasty: bool = False,
+    patience: float = PATIENCE,
+) -> None:
     """Begin one, and wait for others until `deadline` (monotonic).
 
     Args:
@@ -17,24 +27,32 @@ def begin(connection: sqlite3.Connection, deadline: float, timeout: float, *, is
         deadline: until when.
         timeout: in seconds.
         is_hasty: see above.
+        patience: seconds that a hasty connection waits before it looks for a deadlock.
 
     Raises:
         Busy: another connection had the write lock until then.
+        Deadlock: the calling thread has it.
     """
     if connection.in_transaction:  # an earlier rollback failed, with a broken disk for instance
         connection.execute("ROLLBACK")
-    if is_hasty and _begin_at_once(connection):
-        return
+    if is_hasty:
+        if _begin_at_once(connection) or _begin_within(connection, min(patience, deadline - time.monotonic()), 0):
+            return
+        refuse_deadlock(Path(file_of(connection)))
     left = deadline - time.monotonic()
-    is_late = is_hasty or left < timeout * 0.99
-    if is_late:
-        connection.execute(f"PRAGMA busy_timeout = {max(0, int(left * 1000))}")
-    try:
-        if not _begin_at_once(connection):
-            raise Busy
-    finally:
-        if is_late:
-            connection.execute(f"PRAGMA busy_timeout = {0 if is_hasty else int(timeout * 1000)}")
+    if is_hasty or left < timeout * 0.99:
+        has_begun = _begin_within(connection, left, 0 if is_hasty else timeout)
+    else:
+        has_begun = _begin_at_once(connection)
+    if not has_begun:
+        raise Busy
+
+
+def take_write_lock(connection: sqlite3.Connection) -> None:
+    """Execute BEGIN IMMEDIATE, and record the thread for `refuse_deadlock`."""
+    if isinstance(connection, OwnConnection):
+        connection.writer = threading.get_ident()
+    connection.execute("BEGIN IMMEDIATE")
 
 
 def roll_back(connection: sqlite3.Connection) -> None:
@@ -44,10 +62,18 @@ def roll_back(connection: sqlite3.Connection) -> None:
             connection.execute("ROLLBACK")
 
 
+def _begin_within(connection: sqlite3.Connection, seconds: float, usual_timeout: float) -> bool:
+    try:
+        connection.execute(f"PRAGMA busy_timeout = {max(0, int(seconds * 1000))}")
+        return _begin_at_once(connection)
+    finally:
+        connection.execute(f"PRAGMA busy_timeout = {int(usual_timeout * 1000)}")
+
+
 def _begin_at_once(connection: sqlite3.Connection) -> bool:
     """Begin one as soon as SQLite lets it; False: another connection has the write lock."""
     try:
-        connection.execute("BEGIN IMMEDIATE")
+        take_write_lock(connection)
     except sqlite3.OperationalError as error:
         if is_busy(error):
             return False

@@ -117,6 +117,8 @@ class Waiting:
     def close(self) -> None:
         """Wait no more. What is still waited for gets an error."""
         with self._lock:
+            if self._is_closed:
+                return
             self._poke()
             self._is_closed = True
         if threading.current_thread() is not self._thread:

@@ -1,0 +1,138 @@
+"""Detects that a thread is about to wait for a lock that it holds itself.
+
+This happens when a program enqueues inside its own transaction on the same file, or when a signal handler or
+finalizer interrupts dibs. SQLite does not know threads, so the process's connection objects are examined. A wait is
+refused only if it cannot end.
+"""
+
+from __future__ import annotations
+
+import gc
+import sqlite3
+import sys
+import threading
+import traceback
+import weakref
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from dibs.errors import BrokerBusy
+
+#: Seconds that a send waits before it looks for a deadlock. Looking walks the heap, and most waits are far shorter.
+PATIENCE = 0.25
+#: The only modules on the stack of a thread of dibs that is not running a task.
+_IDLE_MODULES = {"dibs", "threading", "queue", "contextlib"}
+_INTERRUPTED = (
+    "A signal handler or finalizer interrupted this thread while dibs was using the database. Nothing was stored. "
+    "Set a flag in the handler and call dibs after it has returned."
+)
+
+
+class OwnConnection(sqlite3.Connection):
+    """A connection that dibs opened."""
+
+    #: The thread that last tried to begin a write transaction.
+    writer: int | None = None
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        _own_connections[id(self)] = self
+
+
+#: Spares a signal handler the walk over the heap.
+_own_connections: weakref.WeakValueDictionary[int, OwnConnection] = weakref.WeakValueDictionary()
+
+
+class Deadlock(BrokerBusy):
+    """The calling thread holds the write lock. Other threads' sends are not affected."""
+
+
+def is_held(lock: threading.RLock) -> bool:
+    """Tell whether the calling thread holds `lock`."""
+    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition asks it
+
+
+def refuse_reentry(lock: threading.RLock) -> None:
+    """Raise `Deadlock` if the calling thread holds `lock`, which guards a connection that is in use."""
+    if is_held(lock):
+        raise Deadlock(_INTERRUPTED)
+
+
+def refuse_deadlock(path: Path) -> None:
+    """Raise `Deadlock` if the calling thread has an open write transaction on the database at `path`."""
+    for own in _own_connections.valuerefs():
+        if (connection := own()) and connection.writer == threading.get_ident() and _is_writing(connection, path):
+            raise Deadlock(_INTERRUPTED)
+    kinds = set(_with_subclasses(sqlite3.Connection)) - {OwnConnection}
+    for found in gc.get_referrers(*kinds):
+        if type(found) in kinds and _is_ours(found) and _is_writing(found, path):
+            raise Deadlock(
+                f"{path} is locked by this thread's own open transaction. Nothing was stored. Commit first, or "
+                "store the job in that transaction with app.enqueue_in(connection, [task.prepare(...)])."
+            )
+
+
+def file_of(connection: sqlite3.Connection) -> str:
+    """Return the path of a connection's main database; it is empty for a database in memory."""
+    cursor = connection.cursor()
+    cursor.row_factory = None
+    return str(cursor.execute("PRAGMA database_list").fetchall()[0][2])
+
+
+def _with_subclasses(kind: type[object]) -> Iterator[type]:
+    yield kind
+    for subclass in kind.__subclasses__():
+        yield from _with_subclasses(subclass)
+
+
+def _is_ours(connection: sqlite3.Connection) -> bool:
+    """Tell whether no thread but the calling one can end a transaction on one of the program's connections."""
+    if not _is_usable(connection):
+        return False
+    if _is_only_thread():
+        return True
+    answers: list[bool] = []  # `check_same_thread` cannot be read, only tried
+    other = threading.Thread(target=lambda: answers.append(_is_usable(connection)), name="dibs-probe")
+    with suppress(RuntimeError):  # no thread can be started
+        other.start()
+        other.join()
+    return answers == [False]
+
+
+def _is_usable(connection: sqlite3.Connection) -> bool:
+    try:
+        sqlite3.Connection.cursor(connection)
+    except sqlite3.ProgrammingError:  # closed, or bound to another thread
+        return False
+    return True
+
+
+def _is_only_thread() -> bool:
+    """Tell whether no other thread is running the program's code."""
+    frames = sys._current_frames()  # noqa: SLF001 -- documented
+    frames.pop(threading.get_ident(), None)
+    for top in frames.values():
+        modules = {frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in traceback.walk_stack(top)}
+        if "dibs" not in modules or not modules <= _IDLE_MODULES:
+            return False
+    return True
+
+
+def _is_writing(connection: sqlite3.Connection, path: Path) -> bool:
+    """Tell whether a connection holds the write lock of `path`, without changing its transaction.
+
+    Python does not expose `sqlite3_txn_state`, but a backup is refused at once while its source is writing.
+    """
+    statuses = []
+
+    def stop(status: int, *_: int) -> None:
+        statuses.append(status)
+        raise InterruptedError
+
+    with suppress(sqlite3.Error, OSError):
+        if connection.in_transaction and path.samefile(file_of(connection)):
+            with closing(sqlite3.connect(":memory:")) as target:
+                connection.backup(target, pages=1, progress=stop)
+    return statuses in ([sqlite3.SQLITE_BUSY], [sqlite3.SQLITE_LOCKED])
