@@ -5,12 +5,14 @@ from __future__ import annotations
 import base64
 import datetime as dt
 import json
+import shlex
+import subprocess
 
 import pytest
 
 from dibs.message import Message
 from dibs.outcome import Dead
-from tests.cli.conftest import Shell
+from tests.cli.conftest import DIBS, Shell
 
 
 def bury(shell: Shell, *messages: Message) -> None:
@@ -116,7 +118,7 @@ def test_listing_goes_on_behind_a_letter(shell: Shell) -> None:
     rest = shell.ok("dead", "list", "fragile", "--json", "--after", first.json()[1]["id"])
 
     assert [letter["id"] for letter in first.json() + rest.json()] == ids
-    assert text.err == f"There are more: go on with --after {ids[1]}, or give --limit.\n"
+    assert text.err == f"There are more. Next page: dibs dead list fragile --after {ids[1]} --limit 2\n"
     assert first.err == rest.err == ""
 
 
@@ -270,3 +272,36 @@ def test_a_long_list_is_json_too(shell: Shell) -> None:
 
     assert [letter["id"] for letter in json.loads(ran.out)] == ids
     assert shell.ok("dead", "list", "fragile", "--json", "--newer", "0s").out == "[]\n"
+
+
+def test_the_command_for_the_next_page_survives_a_shell(shell):
+    ids = ["-$(touch ran) 'x'", "other", "next"]
+    bury(shell, *(Message(body=b"", queue="odd", id=each, task="u" if each == "other" else "t") for each in ids))
+    url = shell.env.pop("DIBS_URL")
+    hint = shell.ok("dead", "list", "odd", "--limit", "1", "--task", "t", "--newer", "30d", "--url", url).err
+
+    line = shlex.join(DIBS) + hint.partition("Next page: dibs")[2]
+    page = subprocess.check_output(["sh", "-c", line], cwd=shell.directory, env=shell.env, text=True)
+
+    assert page.startswith("next ")
+    assert not (shell.directory / "ran").exists()
+
+
+def test_filters_accept_short_task_names_and_point_out_typos(shell):
+    shell.make_dead("boom")
+
+    typos = shell.ok("dead", "list", "--task", "tasks.fial", "--reason", "faild").err
+
+    assert "Did you mean 'tasks.fail'?" in typos
+    assert "Did you mean 'failed'?" in typos
+    assert "Did you mean 'fragile'?" in shell.dibs("dead", "list", "fragil").err
+    assert shell.ok("dead", "replay", "--task", "fail", "--yes").out == "replayed 1\n"
+
+
+def test_the_full_name_of_one_task_is_not_taken_as_the_short_name_of_another(shell):
+    shell.make_dead("boom")
+    app = shell.open()
+    app.broker.send([Message(body=b"", queue="odd", id="one", task="fail")])
+    app.close()
+
+    assert shell.ok("dead", "drop", "--task", "fail", "--yes").out == "dropped 0\n"

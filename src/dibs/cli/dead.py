@@ -6,10 +6,10 @@ import argparse
 import shutil
 import sys
 import time
-from collections.abc import Generator
-from contextlib import closing
+from collections.abc import Generator, Iterable
+from contextlib import closing, suppress
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar, get_args
 
 from dibs.cli import letters
 from dibs.cli.arguments import (
@@ -26,17 +26,19 @@ from dibs.cli.arguments import (
     print_table,
     read_queue,
 )
+from dibs.cli.filters import resolve_task, warn_if_unknown
 from dibs.cli.shown import read_span
-from dibs.errors import UnknownQueue, UsageError
+from dibs.errors import LedgerUnavailable, UnknownQueue, UsageError
 from dibs.text import visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.outcome import DeadLetter
     from dibs.selection import Selection
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
 _TABLE_REST, _LEAST_ERROR = 25, 20
+
+T = TypeVar("T")
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -48,9 +50,9 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
     listing = verbs.add_parser(
         "list",
-        help="list dead letters, oldest first; without a queue, count them by task and reason",
+        help="list dead letters, oldest first; without a queue, count them by task, reason and exception type",
         description="List the dead letters of a queue, oldest first. Without a queue: count those of all queues by "
-        "task and reason, with what the newest of each said.",
+        "task, reason and exception type, with the newest error of each group.",
     )
     listing.add_argument("queue", nargs="?", type=read_queue, metavar="QUEUE")
     _add_filters(listing)
@@ -110,6 +112,43 @@ def _selection(options: argparse.Namespace) -> Selection:
     )
 
 
+def _resolve(app: Dibs, options: argparse.Namespace, queues: list[str], selection: Selection) -> Selection:
+    """Expand a short task name, and warn about a task or reason that is unknown."""
+    import msgspec  # noqa: PLC0415
+
+    from dibs.outcome import Reason  # noqa: PLC0415
+
+    tasks, reasons = set(app.tasks), set(get_args(Reason))
+
+    def are_known() -> bool:
+        return (selection.task is None or selection.task in tasks) and (
+            selection.reason is None or selection.reason in reasons
+        )
+
+    for queue in queues:
+        with closing(_if_there(options, app.broker.dead_causes(queue))) as causes:
+            while not are_known() and (cause := next(causes, None)) is not None:
+                if cause[0] is not None:
+                    tasks.add(cause[0])
+                reasons.add(cause[1])
+    if selection.reason:
+        warn_if_unknown("reason", selection.reason, reasons)
+    if selection.task is None:
+        return selection
+    if selection.task not in tasks:  # it may be the full name of a task that has no dead letters
+        with suppress(LedgerUnavailable):
+            tasks |= app.broker.ledger.tasks()
+    return msgspec.structs.replace(selection, task=resolve_task(selection.task, tasks))
+
+
+def _suggest_list(options: argparse.Namespace, **more: object) -> str:
+    """Return the command that lists dead letters on the same broker."""
+    from dibs.commands import command  # noqa: PLC0415
+
+    queue = [] if options.queue is None else [options.queue]
+    return command("dead list", *queue, **more, app=options.app, url=options.url)
+
+
 def _queues(app: Dibs, options: argparse.Namespace) -> list[str]:
     """Return the queues to look in.
 
@@ -121,9 +160,9 @@ def _queues(app: Dibs, options: argparse.Namespace) -> list[str]:
     return [info.name for info in app.broker.queues(find_queues(app))]
 
 
-def _each(app: Dibs, options: argparse.Namespace, queue: str, selection: Selection) -> Generator[DeadLetter]:
+def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
     try:
-        yield from app.broker.each_dead(queue, selection)
+        yield from found
     except UnknownQueue:
         if options.queue is not None:
             raise  # else it was deleted just now, or is a stranger's and never had a dead letter
@@ -133,31 +172,47 @@ def list_dead(options: argparse.Namespace) -> int:
     """Print dead letters as they come, or the summary of all queues."""
     if options.queue is None:
         return _summarize(options)
-    limit = options.limit or 50
-    with (
-        open_app(options) as app,
-        closing(app.broker.each_dead(options.queue, _selection(options), after=options.after)) as found,
-    ):
-        if options.json:
-            print_json_list(letters.as_json(letter) for letter in islice(found, limit))
-            return 0
-        now, last = time.time(), None
-        for last in islice(found, limit):
-            print(letters.as_entry(last, now))
-        if last is None:
-            print(f"no dead letters in {visible(options.queue)}")
-        elif next(found, None) is not None:
-            print(f"There are more: go on with --after {visible(last.message.id)}, or give --limit.", file=sys.stderr)
+    with open_app(options) as app:
+        selection = _resolve(app, options, [options.queue], _selection(options))
+        with closing(app.broker.each_dead(options.queue, selection, after=options.after)) as found:
+            page = islice(found, options.limit or 50)
+            if options.json:
+                print_json_list(letters.as_json(letter) for letter in page)
+                return 0
+            now, last = time.time(), None
+            for last in page:
+                print(letters.as_entry(last, now))
+            if last is None:
+                print(f"no dead letters in {visible(options.queue)}")
+            elif next(found, None) is not None:
+                print(
+                    f"There are more. Next page: {_next_page(options, selection, last.message.id)}", file=sys.stderr
+                )
     return 0
+
+
+def _next_page(options: argparse.Namespace, selection: Selection, after: str) -> str:
+    older, newer = (None if age is None else f"{age:.15g}s" for age in (options.older, options.newer))
+    return _suggest_list(
+        options,
+        after=after,
+        task=selection.task,
+        reason=selection.reason,
+        older=older,
+        newer=newer,
+        limit=options.limit,
+    )
 
 
 def _summarize(options: argparse.Namespace) -> int:
     if options.limit is not None or options.after is not None:
         raise UsageError("--limit and --after go on in one queue: name it.")
-    selection, rows = _selection(options), []
+    rows = []
     with open_app(options) as app:
-        for queue in _queues(app, options):
-            rows += letters.summarize(_each(app, options, queue, selection), queue)
+        queues = _queues(app, options)
+        selection = _resolve(app, options, queues, _selection(options))
+        for queue in queues:
+            rows += letters.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
     if options.json:
         print_json([letters.dated(row) for row in rows])
         return 0
@@ -172,11 +227,11 @@ def show_dead(options: argparse.Namespace) -> int:
     """Print one dead letter with its error and its message as it came."""
     from dibs.selection import Selection  # noqa: PLC0415
 
-    wanted = Selection(ids=frozenset({options.id}))
     with open_app(options) as app:
+        wanted = Selection(ids=frozenset({options.id}))
         queues = _queues(app, options)
         for queue in queues:
-            with closing(_each(app, options, queue, wanted)) as found:
+            with closing(_if_there(options, app.broker.each_dead(queue, wanted))) as found:
                 letter = next(found, None)
             if letter is not None:
                 if options.json:
@@ -184,7 +239,7 @@ def show_dead(options: argparse.Namespace) -> int:
                 else:
                     print(letters.as_page(letter))
                 return 0
-    raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See dibs dead list.")
+    raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
 
 
 def replay(options: argparse.Namespace) -> int:
@@ -203,8 +258,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
 
     from dibs.selection import EVERY  # noqa: PLC0415
 
-    selection = _selection(options)
-    if options.all == (selection != EVERY):
+    if options.all == (_selection(options) != EVERY):
         raise UsageError(
             "Say which dead letters: by their ids, by --task, --reason, --older or --newer, or --all for every one"
             + (", but not both." if options.all else ".")
@@ -212,8 +266,11 @@ def _change(options: argparse.Namespace, verb: str) -> int:
     with open_app(options) as app:
         act = app.broker.replay if verb == "replay" else app.broker.drop
         queues = _queues(app, options)
+        selection = _resolve(app, options, queues, _selection(options))
         found = {
-            queue: frozenset(letter.message.id for letter in _each(app, options, queue, selection))
+            queue: frozenset(
+                letter.message.id for letter in _if_there(options, app.broker.each_dead(queue, selection))
+            )
             for queue in queues
         }
         missing = (selection.ids or frozenset()).difference(*found.values())
@@ -226,7 +283,9 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}")
     if missing:
         names = ", ".join(sorted(missing)[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
-        raise UsageError(f"Not found among the dead letters of {_listed(queues)}: {names}. See dibs dead list.")
+        raise UsageError(
+            f"Not found among the dead letters of {_listed(queues)}: {names}. See {_suggest_list(options)}"
+        )
     return 0
 
 

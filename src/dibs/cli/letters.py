@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import base64
 import datetime as dt
+import functools
+import re
 import shutil
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, count, iso, pretty, text_of
-from dibs.raised import gist
+from dibs.raised import gist, raised_in
 from dibs.text import visible
 
 if TYPE_CHECKING:
-    from dibs.outcome import DeadLetter
+    from dibs.outcome import Cause, DeadLetter
 
 #: What a page begins with, in this order.
 _HEAD = (
     "id", "queue", "task", "reason", "died", "worker", "attempts", "crashes", "enqueued", "priority", "content_type",
 )  # fmt: skip
+#: The start of a line that names an exception, up to its message.
+_NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
 
 
 def as_json(letter: DeadLetter) -> dict[str, Any]:
@@ -50,7 +54,9 @@ def as_entry(letter: DeadLetter, now: float) -> str:
     message = letter.message
     crashes = f", {count(message.crashes, 'crash', 'crashes')}" if message.crashes else ""
     head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}"
-    tail = f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter)}"
+    tail = (
+        f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter.error)}"
+    )
     width = shutil.get_terminal_size().columns
     # Never a cut id: it is there to be copied.
     return f"{visible(head).replace(chr(10), ' ')}\n{tail if len(tail) <= width else tail[: width - 1] + '…'}"
@@ -69,36 +75,42 @@ def as_page(letter: DeadLetter) -> str:
     return visible("\n".join(lines))
 
 
-def _gist(letter: DeadLetter) -> str:
+def _gist(error: str) -> str:
     """Return what the error comes down to, on one line."""
-    return " ".join(visible(gist(letter.error)).split()) or "-"
+    return " ".join(visible(gist(error)).split()) or "-"
 
 
-def summarize(letters: Iterable[DeadLetter], queue: str) -> list[dict[str, Any]]:
-    """Return one row per task and reason, with how many there are, since when, and what the newest one said."""
-    rows: dict[tuple[str | None, str], dict[str, Any]] = {}
-    newest: dict[tuple[str | None, str], int] = {}
-    for letter in letters:
-        key = letter.message.task, letter.reason
-        row = rows.setdefault(
-            key,
-            {
+def summarize(causes: Iterable[Cause], queue: str) -> list[dict[str, Any]]:
+    """Return one row per task, reason and exception type, with its count, its times and its newest error."""
+    rows: dict[tuple[str | None, str, str], dict[str, Any]] = {}
+    type_in = functools.lru_cache(1024)(lambda text: raised_in(text)[0])
+    for task, reason, error, died in causes:
+        exception = type_in(_without_message(error)) or type_in(error)
+        row = rows.get((task, reason, exception))
+        if row is None:
+            row = rows[task, reason, exception] = {
                 "queue": queue,
-                "task": key[0],
-                "reason": key[1],
+                "task": task,
+                "reason": reason,
+                "exception": exception or None,
                 "count": 0,
                 "oldest": None,
                 "newest": None,
-                "error": "",
-            },
-        )
+            }
         row["count"] += 1
-        if letter.died is not None:
-            row["oldest"] = min(letter.died, row["oldest"] or letter.died)
-            row["newest"] = max(letter.died, row["newest"] or letter.died)
-        if (letter.died or 0) >= newest.get(key, 0):
-            newest[key], row["error"] = letter.died or 0, _gist(letter)
-    return sorted(rows.values(), key=lambda row: -row["count"])
+        if died is not None and (row["oldest"] is None or died < row["oldest"]):
+            row["oldest"] = died
+        if (died or 0) >= (row["newest"] or 0):
+            row["newest"], row["error"] = died, error
+    return sorted((row | {"error": _gist(row["error"])} for row in rows.values()), key=lambda row: -row["count"])
+
+
+def _without_message(error: str) -> str:
+    """Cut the last message off a traceback. Most tracebacks differ only there, and parsing each one is slow."""
+    found = _NAME_LINE.search(error, error.rfind('  File "') + 1)
+    if found is None or error.find("\n\n", found.end()) >= 0:  # a chained exception may follow
+        return error
+    return error[: found.end()]
 
 
 def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:

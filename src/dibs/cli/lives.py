@@ -165,7 +165,7 @@ def _progress(progress: Progress | None) -> str | None:
 def _run(run: RunInfo) -> list[str]:
     took = span(None if run.started is None or run.ended is None else run.ended - run.started)
     began = "-" if run.started is None else clock(run.started)
-    head = f"  {run.attempt:>3}  {began}  {took:>9}  {run.outcome:<9}  {run.worker or '-'}".rstrip()
+    head = f"  {run.attempt:>3}  {began}  {took:>9}  {run.outcome:<11}  {run.worker or '-'}".rstrip()
     return [head] if not run.error else [head, f"       {cut(gist(run.error), _MOST_SAYS)}"]
 
 
