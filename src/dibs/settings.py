@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from dibs.errors import BadURL
-from dibs.url import Address, check_options
+from dibs.url import AMBIGUOUS, Address, check_options
 
 _RABBITMQ = {"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"}
 _OPTIONS: dict[str, set[str]] = {
@@ -37,10 +37,15 @@ def check(address: Address) -> None:
     Raises:
         BadURL: says which one.
     """
-    if address.scheme != "memory":
-        check_options(address, _OPTIONS[address.scheme])
-    if address.scheme in {"amqp", "amqps"}:
-        _check_rabbitmq(address)
+    if address.scheme == "sqlite":
+        check_options(address, _OPTIONS["sqlite"])
+    elif address.scheme != "memory":
+        try:
+            _check_rabbitmq(address)
+        except BadURL:
+            if any("@" in value for value in address.options.values()):  # the options may be half of a password
+                raise BadURL(f"An option is unknown or invalid. {AMBIGUOUS}") from None
+            raise
 
 
 def keeping(address: Address) -> Keeping | None:
@@ -68,8 +73,11 @@ def keeping(address: Address) -> Keeping | None:
 
 
 def _check_rabbitmq(address: Address) -> None:
+    if address.scheme == "amqp" and (for_tls := address.options.keys() & (_OPTIONS["amqps"] - _RABBITMQ)):
+        raise BadURL(f"{address.masked}: unknown option {min(for_tls)!r} without TLS. Write amqps:// to use it.")
+    check_options(address, _OPTIONS[address.scheme])
     heartbeat = address.options.get("heartbeat", str(HEARTBEAT))
-    if not (heartbeat.isdigit() and 1 <= int(heartbeat) <= 3600):
+    if not (re.fullmatch(r"\d{1,9}", heartbeat) and 1 <= int(heartbeat) <= 3600):
         raise BadURL(f"{address.masked}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600.")
     if ("cert" in address.options) != ("key" in address.options):
         raise BadURL(f"{address.masked}: cert and key belong together; one of them is missing.")

@@ -8,14 +8,26 @@ import re
 import msgspec
 
 from dibs.errors import BadURL
+from dibs.text import trimmed
 
 _FORMS = "sqlite:///file.db, sqlite:////absolute/file.db, amqp://user:password@host/vhost, amqps://… or memory://"
 
 #: Of RabbitMQ, where the URL names none.
 PORTS = {"amqp": 5672, "amqps": 5671}
 
+#: The options of a RabbitMQ URL whose values are paths.
+FILE_OPTIONS = ("cacert", "cert", "key", "index")
+
+#: Shows no part of the URL, because any part may belong to the password.
+AMBIGUOUS = (
+    "The broker URL has an '@' after a '/' or '?', so the end of its password is unclear. In the user name, "
+    "password, virtual host and options, write '@' as %40, '/' as %2F and '?' as %3F."
+)
+
 #: A login with a password, in a URL that stands in a text.
-_LOGIN = re.compile(r"(?<=://)([^\s/:@'\"]*):[^\s]*@")
+_LOGIN = r"(://[^\s/:'\"]*):\S*@"
+#: The same for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
+_LOGIN_WITH_BLANKS = r"(?i)(amqps?://[^\s/:'\"\[]*):(?!\*\*\*@|\d{1,5}[/,:\s]| )(?:(?!amqps?://).)*@(?=[\w\[])"
 
 
 class Address(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,14 +57,14 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse(url: str) -> Address:
-    """Return the parts of a broker URL.
+    """Return the parts of a broker URL. Blanks and quotes around it, and around its options, are ignored.
 
     Raises:
         BadURL: an unknown scheme or a part that can't be read. The text never shows the password.
     """
     if not isinstance(url, str):
         raise BadURL(f"A broker URL is a str, not {type(url).__name__}. dibs knows {_FORMS}.")
-    scheme, separator, rest = url.partition("://")
+    scheme, separator, rest = _clean(url).partition("://")
     scheme = scheme.lower()
     if not separator:
         raise BadURL(f"A broker URL begins with a scheme, as in {_FORMS}; this one has none.")
@@ -60,23 +72,24 @@ def parse(url: str) -> Address:
         shown = f"scheme {scheme!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", scheme) else "scheme"
         raise BadURL(f"Unknown {shown} in the broker URL. dibs knows {_FORMS}.")
     if not rest.isprintable():
-        raise BadURL("The broker URL contains a line break or other control character. Leave it out.")
+        raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
     rest, _, query = rest.partition("?")
     place, slash, path = rest.partition("/")
     login, at, hosts = place.rpartition("@")
     user, colon, password = login.partition(":")
-    if scheme in {"amqp", "amqps"} and ("@" in path or ("@" in query and not at)):
-        raise BadURL(
-            "The broker URL has an '@' behind a '/' or '?', so nobody can tell where its password ends. In user, "
-            "password and virtual host, write '@' as %40, '/' as %2F and '?' as %3F."
-        )
+    options = _read_options(query) if query else {}
+    # Only a path in an option may contain an '@'. Any other one ends a password that was not encoded.
+    has_stray_at = "@" in query and not (at and _is_only_in_paths(options))
+    if (scheme in PORTS or (scheme == "sqlite" and place)) and ("@" in path or has_stray_at):
+        raise BadURL(AMBIGUOUS if scheme in PORTS else f"The broker URL names no database file. dibs knows {_FORMS}.")
+    is_host_shown = bool(colon) and "@" not in query
     address = Address(
         scheme=scheme,
-        hosts=tuple(_read_host(host, is_shown=bool(colon)) for host in hosts.split(",") if host),
+        hosts=tuple(_read_host(host.strip(), is_shown=is_host_shown) for host in hosts.split(",") if host),
         user=_unquote(user) if at else None,
         password=_unquote(password) if colon else None,
         path=_unquote(path, errors="surrogateescape" if scheme == "sqlite" else "replace") if slash else None,
-        options=_read_options(query) if query else {},
+        options=options,
     )
     if scheme == "sqlite" and (address.hosts or not address.path):
         raise BadURL(
@@ -96,20 +109,31 @@ def check_options(address: Address, known: set[str]) -> None:
     Raises:
         BadURL: names the option and those that there are.
     """
-    for name in address.options.keys() - known:
+    for name in sorted(address.options.keys() - known):
         listed = ", ".join(sorted(known)) or "none"
-        shown = f" {name!r}" if re.fullmatch(r"\w{1,20}", name) else ""  # a '?' in a password is read as a query
-        raise BadURL(f"{address.masked}: unknown option{shown}. Options of {address.scheme} URLs: {listed}.")
+        raise BadURL(f"{address.masked}: unknown option {name!r}. Options of {address.scheme} URLs: {listed}.")
 
 
 def of_file(path: str) -> str:
     """Return the URL of an SQLite file. It reads as the path does, but for what can't stand in a URL."""
-    return f"sqlite:///{''.join(map(_quote, path))}"
+    url = f"sqlite:///{''.join(map(_quote, path))}"
+    return f"{url[:-1]}%20" if url.endswith(" ") else url
 
 
 def mask(text: str) -> str:
     """Return a text with the password of each URL in it made unreadable."""
-    return _LOGIN.sub(r"\1:***@", text)
+    return re.sub(_LOGIN, r"\1:***@", re.sub(_LOGIN_WITH_BLANKS, r"\1:***@", text))
+
+
+def _clean(text: str) -> str:
+    """Remove the blanks around a value, and the quotes that `docker run --env-file` leaves in it."""
+    text = trimmed(text)
+    is_quoted = len(text) > 1 and text[0] + text[-1] in {'""', "''", "\u201c\u201d", "\u2018\u2019"}
+    return trimmed(text[1:-1]) if is_quoted else text
+
+
+def _is_only_in_paths(options: dict[str, str]) -> bool:
+    return all(name in FILE_OPTIONS for name, value in options.items() if "@" in name + value)
 
 
 def _quote(character: str) -> str:
@@ -127,9 +151,10 @@ def _unquote(text: str, *, errors: str = "replace") -> str:
 
 
 def _read_options(query: str) -> dict[str, str]:
-    from urllib.parse import parse_qsl  # noqa: PLC0415
+    from urllib.parse import unquote_plus  # noqa: PLC0415
 
-    return dict(parse_qsl(query, keep_blank_values=True))
+    pairs = (pair.partition("=") for pair in query.split("&") if pair.strip())
+    return {unquote_plus(name.strip()): unquote_plus(_clean(value)) for name, _, value in pairs}
 
 
 def _read_host(text: str, *, is_shown: bool) -> tuple[str, int | None]:

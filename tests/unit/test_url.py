@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import traceback
 from typing import Any
+from urllib.parse import quote
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from dibs.brokers import read
 from dibs.errors import BadURL
-from dibs.url import check_options, mask, parse
+from dibs.url import mask, of_file, parse
 
 SECRET = "s3cr3t"
 
@@ -68,7 +71,7 @@ def test_a_database_file_is_read(url: str, path: str) -> None:
         ("amqp://host:²", "can't be read"),
         ("amqp://::1", "for IPv6"),
         ("amqp://ho st", "can't be read"),
-        ("amqp://host\n", "line break"),
+        ("amqp://host\n/v", "line break"),
     ],
 )
 def test_a_typo_is_named_and_the_forms_are_shown(url: str, shown: str) -> None:
@@ -95,7 +98,7 @@ def test_what_is_no_text_is_no_url(url: Any) -> None:
         f"amqp://user:p@12/{SECRET}@host/vhost",
         f"amqp://user:{SECRET}@host:port/vhost",
         f"amqp://user:{SECRET}@",
-        f"amqp://user:{SECRET}@host\n",
+        f"amqp://user:{SECRET}@host\n/v",
         f"amqp://user:{SECRET} @:1",
         f"ampq://user:{SECRET}@host",
         f"user:{SECRET}@host://",
@@ -110,12 +113,73 @@ def test_no_error_shows_the_password(url: str) -> None:
     assert SECRET not in str(caught.value)
 
 
-def test_an_unknown_option_is_named_unless_it_may_be_half_a_password() -> None:
-    with pytest.raises(BadURL, match=r"'hartbeat'.*heartbeat"):
-        check_options(parse("amqp://host?hartbeat=5"), {"heartbeat"})
-    with pytest.raises(BadURL, match="unknown option") as caught:
-        check_options(parse(f"amqp://u:p@1?{SECRET}-@x"), {"heartbeat"})
-    assert SECRET not in str(caught.value)
+@pytest.mark.parametrize("name", ["hartbeat", "blocked_connection_timeout", "ledger-age", "ssl.verify", "cacert"])
+@pytest.mark.parametrize("url", ["amqp://u:p@host", "sqlite:///dibs.db"])
+def test_an_unknown_option_is_named(url, name):
+    with pytest.raises(BadURL, match=f"unknown option '{name}'"):
+        read(f"{url}?{name}=5")
+
+
+PASSWORDS = st.lists(st.sampled_from([*"@@??/:#&=%,[] '\"+\\é", "%40", "heartbeat=", "key="]), max_size=6).map(
+    lambda signs: SECRET + "".join(sign + SECRET * (place % 3 != 1) for place, sign in enumerate(signs))
+)
+
+
+@given(PASSWORDS, st.sampled_from(["amqp", "sqlite", "ampq"]), st.sampled_from(["", ":1/v", "/?heartbeat=5"]))
+@example(f"a@{SECRET}?b", "amqp", "/")
+@example(f"a@1?{SECRET}", "amqp", "")
+@example(f"a@{SECRET}?key=", "amqp", "")
+@settings(max_examples=300, derandomize=True, deadline=None)
+def test_a_raw_password_is_never_shown(password, scheme, rest):
+    try:
+        shown = repr(read(f"{scheme}://bob:{password}@host{rest}"))
+    except BadURL as error:
+        shown = "".join(traceback.format_exception(error))
+
+    assert SECRET not in shown
+    assert SECRET not in mask(f"Dibs('amqp://bob@corp:{password}@host{rest}')")
+
+
+@given(PASSWORDS)
+@settings(derandomize=True, deadline=None)
+def test_an_encoded_password_arrives_whole_and_is_never_shown(password):
+    url = f"amqp://bob:{quote(password, safe='')}@host/v"
+
+    assert read(url).password == password
+    assert read(url).masked == mask(url) == "amqp://bob:***@host/v"
+
+
+@pytest.mark.parametrize("form", ["{}\r\n", " {}\t", "{} ", "\ufeff{}", "{}\u200b\xa0", '"{}"\n', "' {}'"])
+@pytest.mark.parametrize("url", ["sqlite:///a.db", "sqlite:///a.db?share=1", "amqp://u:p@h/v", "memory://"])
+def test_blanks_and_quotes_around_a_url_are_ignored(url, form):
+    assert read(form.format(url)) == read(url)
+
+
+def test_blanks_and_quotes_around_hosts_and_options_are_ignored():
+    assert read('amqp://a, b/v? heartbeat = 5 &ledger="off"') == read("amqp://a,b/v?heartbeat=5&ledger=off")
+
+
+@pytest.mark.parametrize("value", ["²", "9" * 5000], ids=["superscript", "huge"])
+def test_an_odd_heartbeat_is_a_bad_url(value):
+    with pytest.raises(BadURL, match="not a number of seconds"):
+        read(f"amqp://host?heartbeat={value}")
+
+
+def test_a_file_whose_name_ends_in_a_blank_stays_reachable(tmp_path):
+    path = tmp_path / "a.db "
+    assert read(of_file(str(path))).path == str(path)
+
+    path.touch()
+
+    assert read(f"sqlite:///{path}").path == str(path)
+
+
+def test_paths_in_options_are_made_absolute_and_may_contain_an_at_sign(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    address = read("amqps://u:p@host?cacert=ca.pem&index=/home/a@b/index.db")
+
+    assert address.options == {"cacert": str(tmp_path / "ca.pem"), "index": "/home/a@b/index.db"}
 
 
 @given(st.text(st.characters(codec="latin-1", exclude_categories=["C", "Z"], exclude_characters="/?"), min_size=8))

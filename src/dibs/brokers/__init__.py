@@ -9,7 +9,7 @@ import msgspec
 from dibs import settings
 from dibs.broker import Broker
 from dibs.errors import BadURL
-from dibs.url import Address, parse
+from dibs.url import FILE_OPTIONS, Address, parse
 
 
 def read(url: str) -> Address:
@@ -27,10 +27,21 @@ def read(url: str) -> Address:
             raise BadURL(
                 "amqp:// URLs need the RabbitMQ client, which is not installed: pip install 'dibs[rabbitmq]'."
             )
+        files = {name: _absolute(path) for name in FILE_OPTIONS if (path := address.options.get(name))}
+        return msgspec.structs.replace(address, options=address.options | files)
     if address.scheme == "sqlite":
         path = os.path.abspath(address.path or "")  # noqa: PTH100  # resolve() would follow links
+        blanks = url[len(url.rstrip(" ")) :]
+        if blanks and not address.options and os.path.isfile(path + blanks):  # noqa: PTH113
+            path += blanks  # the name of an existing queue really ends in them
         return msgspec.structs.replace(address, path=path)
     return address
+
+
+def _absolute(path: str) -> str:
+    from pathlib import Path  # noqa: PLC0415 -- keeps `import dibs` light
+
+    return str(Path(os.path.expanduser(path)).absolute())  # noqa: PTH111 -- Path's raises for an unknown user
 
 
 def connect(

@@ -11,6 +11,7 @@ import re
 import sqlite3
 from pathlib import Path
 
+from dibs.text import trimmed
 from dibs.url import Address
 
 #: Seconds to wait for another writer.
@@ -23,7 +24,7 @@ def path_of(address: Address, stream: str) -> Path:
     chosen = address.options.get("index")
     if chosen:
         return Path(chosen).expanduser().absolute()
-    caches = os.environ.get("XDG_CACHE_HOME", "")
+    caches = trimmed(os.environ.get("XDG_CACHE_HOME", ""))
     root = Path(caches) if os.path.isabs(caches) else Path.home() / ".cache"  # noqa: PTH117 -- of a text, perhaps ""
     where = identity_of(address, stream)
     digest = hashlib.blake2b(where.encode(), digest_size=6).hexdigest()
