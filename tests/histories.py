@@ -5,7 +5,17 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field
 
-from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Noted, Purged, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import (
+    Began,
+    Dropped,
+    Ended,
+    Enqueued,
+    Entry,
+    Interrupted,
+    Noted,
+    Purged,
+    Replayed,
+)
 
 QUEUES = ("a", "b")
 _DAY = 86_400_000
@@ -46,7 +56,7 @@ class History:
         self.now += 10_000
 
     def truth(self) -> dict[str, tuple[str, int, list[tuple[int, str]], bytes | None]]:
-        """Return status, attempt, runs before the last and progress of the jobs that are known at the end."""
+        """Return status, attempt, finished runs and progress of the jobs that are known at the end."""
         found = {}
         for job in self.jobs:
             is_forgotten = job.status in {"done", "cancelled"} and job.ended + job.keep <= self.now
@@ -66,7 +76,8 @@ class History:
             case "dead":
                 self._random.choice((self._enqueue, self._replay, self._replay, self._drop))(job)
             case "ready" | "purged" if job.is_running:
-                self._random.choice((self._end, self._retry, self._note, self._begin, self._begin, self._lose))(job)
+                steps = (self._end, self._retry, self._note, self._begin, self._begin, self._lose, self._interrupt)
+                self._random.choice(steps)(job)
             case "ready" if job.due is None or job.due <= self.now:
                 if self._random.random() < 0.2:
                     self._end(job, has_run=False)
@@ -135,6 +146,8 @@ class History:
                 self._ended(job, outcome, has_run=has_run, reason="failed", error="dead")
             case _:
                 self._ended(job, outcome, has_run=has_run)
+        if has_run:
+            job.runs.append((job.attempt, "dead" if outcome == "dead" else ""))
         job.status = outcome
 
     def _note(self, job: Sim) -> None:
@@ -146,12 +159,18 @@ class History:
         worker = f"host:{job.worker}"
         self.entries.append(Began(job.id, job.queue, "t", second, self.now, worker, job.attempt, job.started))
 
+    def _interrupt(self, job: Sim) -> None:
+        run = (f"host:{job.worker}", job.attempt, job.started, self.now)
+        self.entries.append(Interrupted(job.id, job.queue, "t", job.enqueued // 1000 * 1000, self.now, *run))
+        job.runs.append((job.attempt, ""))
+        job.is_running = False
+
     def _lose(self, job: Sim) -> None:
         job.is_running, job.worker = False, job.worker + 1
 
     def _replay(self, job: Sim) -> None:
         self.entries.append(Replayed([job.id], job.queue, self.now))
-        job.status, job.attempt, job.crashes, job.runs, job.progress, job.due = "ready", 1, 0, [], None, None
+        job.status, job.attempt, job.crashes, job.progress, job.due = "ready", 1, 0, None, None
 
     def _drop(self, job: Sim) -> None:
         self.entries.append(Dropped([job.id], job.queue, self.now))

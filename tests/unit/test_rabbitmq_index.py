@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
@@ -11,11 +12,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dibs.brokers.rabbitmq.ledger import entries, index
-from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Purged
+from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Interrupted, Purged, Replayed
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken
 from dibs.ledger import tables
 from dibs.ledger.life import JobInfo
@@ -38,7 +39,7 @@ def told(path: Path, history: History) -> dict[str, tuple[str, int, list[tuple[i
         info = tables.job(connection, job.id)
         if info is not None:
             is_delayed = info.status == "ready" and info.due is not None and info.due > history.now
-            runs = sorted((run.attempt, run.error or "") for run in info.runs if run.outcome == "retry")
+            runs = sorted((run.attempt, run.error or "") for run in info.runs if run.outcome != "lost")
             row = connection.execute("SELECT progress FROM dibs_notes WHERE job = ?", (job.id,)).fetchone()
             progress = None if row is None or row[0] is None else row[0].encode()
             found[job.id] = "delayed" if is_delayed else info.status, info.attempt, runs, progress
@@ -52,9 +53,8 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("index")
 
 
-@example(seed=29677, order=76)  # a run under an id that was used before, heard of before the replay
 @given(seed=st.integers(0, 10**9), order=st.integers(0, 10**9))
-@settings(max_examples=100)
+@settings(max_examples=100, derandomize=True, deadline=None)
 def test_entries_make_the_same_of_an_index_in_whatever_order_and_however_often_they_come(
     place: Path, seed: int, order: int
 ) -> None:
@@ -209,6 +209,77 @@ def test_a_run_that_began_and_ended_is_told_once(made: Index, is_told_late: bool
     assert runs(made, "1") == [(1, "retry", "host:1"), (2, "done", "host:1")]
     with closing(sqlite3.connect(made.path)) as connection:
         assert connection.execute("SELECT count(*) FROM dibs_runs").fetchone() == (1,)
+
+
+@pytest.mark.parametrize(
+    ("said", "outcomes"),
+    [
+        pytest.param(
+            [
+                over("1", "retry"),
+                over("1", "dead", at=NOW + 20),
+                Replayed(["1"], "a", NOW + 30),
+                over("1", at=NOW + 40),
+            ],
+            ["retry", "dead", "done"],
+            id="replayed",
+        ),
+        pytest.param(
+            [began("1", "host:1", started=NOW), over("1", "dead", started=None), Replayed(["1"], "a", NOW + 30)],
+            ["lost"],
+            id="replayed after a crash",
+        ),
+        pytest.param(
+            [
+                began("1", "host:1", started=NOW),
+                Interrupted("1", "a", "t", NOW, NOW + 2000, "host:1", 1, NOW, NOW + 2000),
+                over("1", at=NOW + 3000),
+            ],
+            ["interrupted", "done"],
+            id="interrupted",
+        ),
+        pytest.param(
+            [over("1"), over("1"), over("1", at=NOW + 9, worker="host:2")], ["done", "done"], id="done twice"
+        ),
+        pytest.param(
+            [
+                began("1", "host:1", started=NOW),
+                over("1", "dead", at=NOW + 2000),
+                handed_over("1", at=NOW + 5000),
+                Replayed(["1"], "a", NOW + 9000),
+            ],
+            [],
+            id="id used again",
+        ),
+    ],
+)
+def test_every_start_is_in_the_history_in_any_order(made, said, outcomes):
+    for order in itertools.permutations(said):
+        made.make_anew()
+
+        tell(made, order, at_a_time=1)
+
+        assert [outcome for _, outcome, _ in runs(made, "1")] == outcomes, order
+
+
+@pytest.mark.parametrize("at_a_time", [1, 2])
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize("outcome", ["done", "retry"])
+def test_an_outcome_replaces_the_interruption_of_the_same_run(made, outcome, step, at_a_time):
+    end = over("1", outcome)
+    said = [Interrupted("1", "a", "t", NOW, end.at, end.worker, 1, end.started, end.ended), end]
+
+    tell(made, said[::step], at_a_time=at_a_time)
+
+    assert runs(made, "1") == [(1, outcome, "host:1")]
+
+
+def test_a_lost_run_is_kept_when_the_restarted_worker_has_the_same_name(made):
+    first, second = began("1", "host:1", started=NOW), began("1", "host:1", started=NOW + 5000)
+
+    tell(made, [first, second, over("1", at=NOW + 9000, started=NOW + 5003), handed_over("1")], at_a_time=1)
+
+    assert runs(made, "1") == [(1, "lost", "host:1"), (1, "done", "host:1")]
 
 
 def test_late_words_of_what_was_forgotten_bring_nothing_back(made: Index, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,9 +1,10 @@
 """All that was said of one job, brought together in whatever order it was said.
 
 Entries come in any order and may come twice; an account comes to the same. A job's *life* begins when it is handed
-over, and anew when it is handed over again under the same id or replayed: of earlier lives nothing is told, so what
+over, and anew when it is handed over again under the same id: of earlier lives nothing is told, so what
 belongs to one is dropped. Handed over is told by the second, which is what messages carry; all else by the clocks of
 those who wrote. Of several ends of one life the first that is added counts: all readers add in the stream's order.
+A replay resets the state and keeps the runs.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 #: States as the tables number them.
 READY, DELAYED, DEAD, DONE, CANCELLED = 0, 1, 3, 4, 5
 _ENDS = {"dead": DEAD, "done": DONE, "cancelled": CANCELLED}
+_OUTCOMES = {state: outcome for outcome, state in _ENDS.items()}
 
 #: What a run is kept as: attempt, started, ended, worker, outcome, error.
 RunRow = tuple[int, int, int | None, str, str, str | None]
@@ -24,7 +26,7 @@ Beginning = tuple[int, int, str]
 #: So many further ends of a job are remembered, in case that a replay stands between them.
 _MOST_ENDS = 8
 #: So many runs that began are remembered until they end.
-_MOST_BEGUN = 16
+_MOST_BEGUN = 256
 #: Later than all times.
 _EVER = 2**62
 
@@ -68,6 +70,7 @@ class Account:
         "started",
         "state",
         "task",
+        "was_interrupted",
         "worker",
     )  # fmt: skip
 
@@ -109,6 +112,8 @@ class Account:
         self.log: tuple[int, list[str]] | None = None
         #: Runs that were added and are not stored.
         self.runs: list[RunRow] = []
+        #: One of its runs was, and an outcome for that run may still follow.
+        self.was_interrupted = False
         #: Runs that began and of which no end is known.
         self.begun: list[Beginning] = []
         #: Some were remembered when it was loaded, or known since.
@@ -128,7 +133,14 @@ class Account:
     def is_rare(self) -> bool:
         """Whether there is more to remember than the columns of a job have room for."""
         said = self.retry or self.ends or self.progress or self.log or self.begun
-        return bool(said or self.replayed or self.dropped)
+        return bool(said or self.replayed or self.dropped or self.was_interrupted)
+
+    @property
+    def last_run(self) -> RunRow | None:
+        """The run that ended the job. It is stored in the job's columns, not among the other runs."""
+        if self.state == READY or self.started is None:
+            return None
+        return self.attempt, self.started, self.ended, self.worker or "", _OUTCOMES[self.state], self.death_error
 
     def add_enqueued(self, entry: Enqueued) -> None:
         """Take in that it was handed over."""
@@ -150,7 +162,10 @@ class Account:
 
     def add_ended(self, entry: Ended) -> None:
         """Take in that a run of it ended, or that it did without one."""
-        if not self._is_of_a_run_of_this_life(entry) or entry.at < self.replayed:
+        if not self._is_of_a_run_of_this_life(entry):
+            return
+        if entry.at < self.replayed:
+            self._add_run(entry)
             return
         self._name(entry.queue, entry.task)
         self.keep = entry.keep
@@ -161,12 +176,14 @@ class Account:
             self._add_retry(entry)
         elif self.state == READY:
             self._end(entry)
-        elif not self._is_how_it_ended(entry) and entry not in self.ends and len(self.ends) < _MOST_ENDS:
-            self.ends.append(entry)
+        elif not self._is_how_it_ended(entry):
+            self._add_run(entry)
+            if entry not in self.ends and len(self.ends) < _MOST_ENDS:
+                self.ends.append(entry)
 
     def add_began(self, entry: Began) -> None:
         """Take in that a run of it goes on."""
-        if not self._is_of_a_run_of_this_life(entry) or entry.started < self.replayed:
+        if not self._is_of_a_run_of_this_life(entry):
             return
         self._name(entry.queue, entry.task)
         begun = (entry.attempt, entry.started, entry.worker)
@@ -179,6 +196,7 @@ class Account:
         if self._is_of_a_run_of_this_life(entry):
             self._name(entry.queue, entry.task)
             self.runs.append((entry.attempt, entry.started, entry.ended, entry.worker, "interrupted", None))
+            self.was_interrupted = True
 
     def add_noted(self, entry: Noted) -> None:
         """Take in what it said of itself while it ran."""
@@ -191,11 +209,13 @@ class Account:
             self._add_log(entry.at, entry.log)
 
     def add_replayed(self, at: int, queue: str) -> None:
-        """Take in that it was put back into its queue: a life without a past."""
+        """Take in that it was put back into its queue: of its past, only the runs stay."""
         if at <= self.replayed or at < _second(self.enqueued):
             return
         self.replayed = at
         self._name(queue, None)
+        if (run := self.last_run) is not None:
+            self.runs.append(run)
         self._forget_before(at)
         if self.retry is None:
             self.due = None
@@ -245,6 +265,7 @@ class Account:
             self.is_anew = True
             self._begin(said * 1000)
             self._forget_runs_before(_EVER)
+            self._forget_ends_before(_EVER)
             self.enqueued = self.due = self.expires = None
             self.priority, self.body, self.content_type, self.note = DEFAULT_PRIORITY, b"", None, None
         return said >= known
@@ -265,22 +286,24 @@ class Account:
             self.replayed = 0
         if self.dropped < at:
             self.dropped = 0
+        self._forget_runs_before(at)
         self._forget_before(at)
 
     def _forget_before(self, at: int) -> None:
-        """Drop all that was said before `at`."""
+        """Drop all that was said before `at`, except the runs."""
         if self.progress is not None and self.progress[0] < at:
             self.progress = None
         if self.log is not None and self.log[0] < at:
             self.log = None
-        self._forget_runs_before(at)
+        self._forget_ends_before(at)
 
     def _forget_runs_before(self, at: int) -> None:
-        """Drop runs and ends from before `at`."""
         self.forget_runs_before = max(self.forget_runs_before, at)
         self.runs = [run for run in self.runs if (run[2] or 0) >= at]
-        self.ends = [end for end in self.ends if end.at >= at]
         self.begun = [begun for begun in self.begun if begun[1] >= at]
+
+    def _forget_ends_before(self, at: int) -> None:
+        self.ends = [end for end in self.ends if end.at >= at]
         if self.retry is not None and self.retry.at < at:
             self.retry, self.error, self.due = None, None, None
         if self.state != READY and (self.ended or 0) < at:
@@ -303,11 +326,14 @@ class Account:
         else:
             self.attempt, self.crashes = 1, 0
 
-    def _add_retry(self, entry: Ended) -> None:
+    def _add_run(self, entry: Ended) -> None:
         if entry.started is not None:
             run = (entry.attempt, entry.started, entry.ended, entry.worker, entry.outcome, entry.error)
             if run not in self.runs:
                 self.runs.append(run)
+
+    def _add_retry(self, entry: Ended) -> None:
+        self._add_run(entry)
         if self.retry is None or (entry.at, entry.attempt) > (self.retry.at, self.retry.attempt):
             self.retry = entry
             if self.state == READY:

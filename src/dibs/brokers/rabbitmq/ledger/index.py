@@ -81,11 +81,17 @@ _PUT_NOTES = "INSERT OR REPLACE INTO dibs_notes (job, progress, log) VALUES (?, 
 _DELETE_NOTES = "DELETE FROM dibs_notes WHERE job = ?"
 # Served by dibs_runs_of.
 _DELETE_RUNS = "DELETE FROM dibs_runs WHERE job = ? AND ifnull(ended, 0) < ?"
+_DELETE_RUN = "DELETE FROM dibs_runs WHERE job = ? AND attempt = ? AND started = ? AND worker = ?"
+# A run that lost its delivery counts as interrupted, unless its worker gets the job back and records the outcome.
+_COMPLETE_RUN = """
+UPDATE dibs_runs SET ended = :ended, outcome = :outcome, error = :error
+WHERE job = :job AND attempt = :attempt AND started = :started AND worker = :worker AND outcome = 'interrupted'
+"""
 _PUT_RUN = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
 SELECT :job, :attempt, :started, :ended, :worker, :outcome, :error
 WHERE NOT EXISTS (SELECT 1 FROM dibs_runs WHERE job = :job AND attempt = :attempt AND started = :started
-                  AND worker = :worker)
+                  AND worker = :worker AND outcome <> 'lost')
 """
 # Served by dibs_ready, dibs_delayed and dibs_dead.
 _OF_QUEUE = {
@@ -351,7 +357,11 @@ class Index:
         many(_DELETE_NOTES, [(a.id,) for a in living if a.id in gone])
         many(_DELETE_RUNS, [(a.id, a.forget_runs_before) for a in living if a.forget_runs_before])
         columns = ("attempt", "started", "ended", "worker", "outcome", "error")
-        many(_PUT_RUN, [dict(zip(columns, run, strict=True), job=a.id) for a in living for run in a.runs])
+        runs = [dict(zip(columns, run, strict=True), job=a.id) for a in living for run in a.runs]
+        many(_PUT_RUN, runs)
+        many(_COMPLETE_RUN, runs)
+        # A stored run may have turned out to be the job's last, which the job's own columns hold.
+        many(_DELETE_RUN, [(a.id, a.attempt, a.started, a.worker) for a in living if a.last_run])
         lostruns.store(self._connection, [a for a in living if a.had_begun])
         many(
             _PUT_NOTES,

@@ -22,34 +22,30 @@ INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VAL
 
 
 def find(connection: sqlite3.Connection, account: Account) -> None:
-    """Tell an account which of its runs that began were lost; those that ended it need not remember.
-
-    A worker that runs an attempt again, because it lost an executor with several jobs, has one run of it here.
-    """
+    """Tell an account which of its runs that began were lost; those that ended it need not remember."""
     if not account.had_begun:
         return
-    ended = [run[:4] for run in account.runs]
+    ended = [run[:4] for run in (*account.runs, account.last_run) if run is not None]
     ended += connection.execute(_ENDED, (account.id, account.forget_runs_before)).fetchall()
-    ended += [(end.attempt, end.started or end.at, end.at, end.worker) for end in account.ends]
+    over = {_beginning_of(run, account.begun) for run in ended}
+    unfinished = [begun for begun in account.begun if begun not in over]
+    # A finished beginning stays if its end could otherwise be taken for that of an unfinished one.
+    confusable = {(attempt, worker) for attempt, _, worker in unfinished}
+    account.begun = [begun for begun in account.begun if (begun[0], begun[2]) in confusable]
+    moments = {account.replayed, *(run[1] for run in ended), *(begun[1] for begun in unfinished)}
     if account.state != READY:
-        at = account.ended or 0
-        ended.append((account.attempt, account.started or at, at, account.worker or ""))
-    account.begun = [begun for begun in account.begun if not _is_over(begun, ended)]
-    starts = {run[1] for run in ended} | {begun[1] for begun in account.begun}
+        moments.add(account.started or account.ended or 0)
     account.lost = []
-    for attempt, started, worker in account.begun:
-        later = [start for start in starts if start > started]
-        if later:
+    for attempt, started, worker in unfinished:
+        if later := [moment for moment in moments if moment > started]:
             account.lost.append((attempt, started, min(later), worker, "lost", None))
 
 
-def _is_over(begun: Beginning, ended: Iterable[tuple[int, int, int | None, str]]) -> bool:
-    """Tell whether a run has ended, by the clock of its worker: an end before it began was of an earlier life."""
-    attempt, started, worker = begun
-    return any(
-        (attempt, worker) == (its_attempt, its_worker) and started <= (its_end or 0)
-        for its_attempt, _, its_end, its_worker in ended
-    )
+def _beginning_of(run: tuple[int, int, int | None, str], begun: Iterable[Beginning]) -> Beginning | None:
+    """Return the last beginning before a run's end: a restarted container repeats an attempt under the same name."""
+    attempt, started, ended, worker = run
+    candidates = (each for each in begun if (each[0], each[2]) == (attempt, worker))
+    return max((each for each in candidates if each[1] <= started or each[1] < (ended or 0)), default=None)
 
 
 def store(connection: sqlite3.Connection, accounts: Collection[Account]) -> None:

@@ -28,6 +28,7 @@ class Beside(msgspec.Struct, frozen=True, array_like=True):
     #: Its columns, where it is told no more.
     columns: tuple[Any, ...] | None = None
     begun: list[Beginning] = []
+    was_interrupted: bool = False
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -100,6 +101,7 @@ def add_beside(account: Account, beside: Beside) -> None:
     account.retry, account.ends = beside.retry, list(beside.ends)
     account.progress, account.log = beside.progress, beside.log
     account.begun, account.had_begun = list(beside.begun), bool(beside.begun)
+    account.was_interrupted = beside.was_interrupted
 
 
 def to_beside(account: Account, *, is_gone: bool) -> bytes:
@@ -119,5 +121,6 @@ def to_beside(account: Account, *, is_gone: bool) -> bytes:
             account.log,
             columns,
             account.begun,
+            account.was_interrupted,
         )
     )
