@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Iterator
 
@@ -10,12 +11,14 @@ import pika.exceptions
 import pytest
 
 from dibs.broker import Broker
-from dibs.brokers.rabbitmq.channel import Connection
-from dibs.brokers.rabbitmq.ledger import replies
+from dibs.brokers import connect
+from dibs.brokers.rabbitmq.channel import Channel, Connection
+from dibs.brokers.rabbitmq.ledger import replies, roll
 from dibs.brokers.rabbitmq.ledger.roll import Roll
 from dibs.errors import BrokerBusy
 from dibs.ledger.life import JobSelection
 from tests.conformance.asking import snapshot
+from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.waiting import job, until
 from tests.worlds_rabbitmq import RabbitWorld
@@ -55,7 +58,7 @@ def never_quiet(patch: pytest.MonkeyPatch) -> None:
 def patient(patch: pytest.MonkeyPatch) -> None:
     """Have who asks wait for longer until it is quiet: this machine may have much to do."""
     patch.setattr(replies, "_QUIET", 0.5)
-    patch.setattr(replies, "_LONGEST_CALL", 3.0)
+    patch.setattr(replies, "_LONGEST_CALL", 2.0)
 
 
 def present(world: RabbitWorld) -> int:
@@ -119,6 +122,35 @@ def test_a_worker_that_is_counted_and_frozen_hides_nobody(
         found = named(broker)
 
     assert found == ["host:1"]
+
+
+def test_a_distant_worker_is_waited_for(world, rabbit_node, monkeypatch):
+    broker = world.open()
+    with Proxy(rabbit_node.port) as proxy, contextlib.closing(connect(proxy.url(), namespace=world.namespace)) as far:
+        far.consume(["a"], limit=1).show(snapshot("host:1"))
+        until(lambda: named(broker) == ["host:1"])
+        monkeypatch.setattr(replies, "_LONGEST_CALL", _LONG)
+        proxy.latency = 0.15
+
+        assert named(broker) == ["host:1"]
+        proxy.latency = 0.0
+
+
+def test_workers_answer_while_the_queue_that_counts_them_does_not(world, monkeypatch):
+    call = Channel.call
+
+    async def on_a_dead_node(self, method, **arguments):
+        if arguments.get("queue") == world.stored("dibs.roll.present"):
+            await asyncio.Event().wait()
+        return await call(self, method, **arguments)
+
+    monkeypatch.setattr(Channel, "call", on_a_dead_node)
+    monkeypatch.setattr(roll, "_COUNT_TIMEOUT", 0.1)
+    monkeypatch.setattr(replies, "_LONGEST_CALL", 0.1)
+    world.open().consume(["a"], limit=1).show(snapshot("host:1"))
+    broker = world.open()
+
+    until(lambda: named(broker) == ["host:1"])
 
 
 def test_where_nobody_can_be_counted_all_are_heard(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -110,7 +110,7 @@ class RabbitLedger:
         found = follower.ask(lambda connection: tables.job(connection, id))
         if found is None or found.status not in _WAITING:
             return found
-        told = self._replies().call_roll()
+        told = self._replies().call_roll(self._timeout)
         stream, enqueued = self._streams.names.control, found.enqueued
         asked = follower.run(lambda connection: cancel_asked(connection, stream, id, enqueued))
         found = msgspec.structs.replace(found, cancel_asked=asked)
@@ -126,7 +126,7 @@ class RabbitLedger:
         if statuses is not None and not statuses & (_RUNNING | _WAITING):
             self.refresh()
             return ask(lambda connection: _page(connection, selection, limit, after))
-        told_by_workers = self._replies().call_roll()  # they answer while the index is brought up to now
+        told_by_workers = self._replies().call_roll(self._timeout)  # they answer while the index is brought up to now
         self.refresh()
         running, no_workers = _running(told_by_workers)
         if statuses == _RUNNING:
@@ -144,6 +144,11 @@ class RabbitLedger:
         """Return the names of the queues that it has heard of."""
         self.refresh()
         return self._follower().ask(tables.queues)
+
+    def tasks(self) -> frozenset[str]:
+        """Return the names of the tasks whose jobs it knows."""
+        self.refresh()
+        return self._follower().ask(tables.tasks)
 
     def backlog(self) -> Backlog:
         """Return how many jobs are not over, by queue and task. See `Ledger.backlog`."""
@@ -169,7 +174,7 @@ class RabbitLedger:
 
     def workers(self) -> list[Snapshot]:
         """Return what each worker last said of itself. See `Ledger.workers`."""
-        return self._replies().call_roll()()
+        return self._replies().call_roll(self._timeout)()
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over. See `Ledger.endings`."""

@@ -36,9 +36,11 @@ from dibs.url import Address
 
 #: How many endings are remembered, and of how many bytes in all.
 _REMEMBERED, _REMEMBERED_BYTES = 10_000, 16 * 1024 * 1024
-#: Seconds after the last answer at which a roll call is over that not all have answered who were counted, or where
-#: nobody could be; and those that it takes at the most.
+#: Seconds after the last answer at which a roll call ends: if the workers could not be counted, and if one that was
+#: counted is missing. The time of a few round trips is added to both.
 _QUIET, _LONGEST_CALL = 0.1, 1.0
+_ROUND_TRIPS = 5
+#: Seconds that connecting and a roll call may always take.
 _CALL_TIMEOUT = 5.0
 #: For how many heartbeats a connection may have been lost before that was noticed, and one for clocks that differ.
 _SILENT_BEATS = 4
@@ -96,6 +98,7 @@ class Replies:
         self._lookout = Lookout(streams, self._on_ended, self._on_unreadable)
         #: Roll calls that go on, by what they are marked with.
         self._calls: dict[str, _Call] = {}
+        self._counting: asyncio.Task[int] | None = None
         #: During an alarm the server reads nothing more here, once something was published.
         self._is_blocked = asyncio.Event()
         self._alarm = BrokerBusy()
@@ -111,13 +114,13 @@ class Replies:
         """Have a future told how a job ends, which it had not before this entry of the ledger."""
         self._link.post(self._watch, id, future, None, offset)
 
-    def call_roll(self) -> Callable[[], list[Snapshot]]:
+    def call_roll(self, timeout: float) -> Callable[[], list[Snapshot]]:
         """Ask all workers how they are. Call what is returned to wait for what those said that answered soon.
 
         That raises BrokerError where nobody can be asked; BrokerBusy, and soon, during an alarm.
         """
         call = self._link.begin(self._call_roll_unless_blocked)
-        return lambda: self._link.wait(call, _CALL_TIMEOUT, "asking the workers how they are")
+        return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "asking the workers how they are")
 
     def close(self) -> None:
         """Let go of the connection. Who still waits is told that."""
@@ -277,19 +280,21 @@ class Replies:
         await self._is_set_up.wait()
         if self._channel is None or not self._channel.is_open:
             raise self._why_not
-        channel, looking = await asyncio.gather(Channel.open(connection), Channel.open(connection))
+        began = time.monotonic()
+        channel = await Channel.open(connection)
+        travel = _ROUND_TRIPS * (time.monotonic() - began)
         channel.raw.add_on_return_callback(lambda _channel, _method, properties, _body: self._on_return(properties))
         mark, call = os.urandom(6).hex(), _Call()
         channel.watch(lambda _: call.is_news.set())
         self._calls[mark] = call
-        deadline = time.monotonic() + _LONGEST_CALL
         try:
             properties = pika.BasicProperties(reply_to=self._queue, correlation_id=mark)
             channel.raw.basic_publish(self._names.roll, "", b"", properties, mandatory=True)
-            present = await _count(looking, self._names.present)
+            present = await self._count_workers(connection, _LONGEST_CALL + travel)
+            patience = (_LONGEST_CALL if present else _QUIET) + travel
             with contextlib.suppress(TimeoutError):
                 while not call.is_returned and (call.heard < present or not present) and channel.is_open:
-                    await asyncio.wait_for(call.is_news.wait(), min(deadline - time.monotonic(), _QUIET))
+                    await asyncio.wait_for(call.is_news.wait(), patience)
                     call.is_news.clear()
         finally:
             del self._calls[mark]
@@ -299,6 +304,13 @@ class Replies:
         # Where there is no exchange there never was a worker.
         return sorted(call.said.values(), key=lambda snapshot: snapshot.worker)
 
+    async def _count_workers(self, connection: Connection, timeout: float) -> int:
+        """Return the number of workers, or 0. If the queue's node is dead, the server may take a minute to say so."""
+        if self._counting is None or self._counting.done():
+            self._counting = asyncio.create_task(_count(connection, self._names.present))
+        done, _ = await asyncio.wait([self._counting], timeout=timeout)
+        return done.pop().result() if done else 0
+
     def _on_return(self, properties: Any) -> None:
         """End a roll call that no worker can hear."""
         call = self._calls.get(fields.decode(properties.data).get("correlation_id", ""))
@@ -307,9 +319,10 @@ class Replies:
             call.is_news.set()
 
 
-async def _count(channel: Channel, queue: str) -> int:
+async def _count(connection: Connection, queue: str) -> int:
     """Return how many workers there are; 0: none, or the server can't tell, or not this user."""
-    with contextlib.suppress(exceptions.ChannelClosedByBroker):
+    with contextlib.suppress(exceptions.AMQPError):
+        channel = await Channel.open(connection)
         counted = await channel.look(queue)
         if counted is not None:
             await channel.close()

@@ -27,6 +27,8 @@ from dibs.ledger.snapshot import Snapshot
 
 #: Seconds before a worker tries again to be counted, where the queue for it is on a node that is down.
 _PAUSE = 0.5
+#: Seconds that a worker waits to be counted. If the queue's node is dead, the server may take a minute to say so.
+_COUNT_TIMEOUT = 3.0
 _CLASSIC = {"x-queue-type": "classic"}
 
 
@@ -75,7 +77,8 @@ class Roll:
         loop = asyncio.get_running_loop()
         tried: asyncio.Future[None] = loop.create_future()
         self._counting = loop.create_task(self._stay_counted(connection, tried))
-        await tried
+        with contextlib.suppress(TimeoutError):  # it keeps trying, and the worker answers meanwhile
+            await asyncio.wait_for(tried, _COUNT_TIMEOUT)
 
     async def _stay_counted(self, connection: Connection, tried: asyncio.Future[None]) -> None:
         """Hold a consumer of the queue that all share; another one when the server has ended that.
