@@ -21,6 +21,6 @@ app = Dibs()
 
 @app.consumer("task_queue")
 def work(message: Message) -> None:
-    print(f" [x] Received {message.text}", flush=True)
+    print(f"started {message.text}")
     time.sleep(message.body.count(b"."))
-    print(" [x] Done", flush=True)
+    print(f"finished {message.text}")

@@ -46,11 +46,11 @@ def workers(shared_world: World, tmp_path: Path) -> Iterator[list[Worker]]:
 
 
 def received(worker: Worker) -> list[str]:
-    return re.findall(r"^ \[x\] Received (.*)$", worker.log, re.MULTILINE)
+    return re.findall(r"^started (.*)$", worker.log, re.MULTILINE)
 
 
 def done(worker: Worker) -> int:
-    return worker.log.count(" [x] Done")
+    return len(re.findall(r"^finished ", worker.log, re.MULTILINE))
 
 
 def test_three_workers_share_the_messages(shared_world: World, workers: list[Worker]) -> None:

@@ -40,9 +40,9 @@ def go_programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("go")
     gocode = os.environ.get("GOCODE", "/usr/share/gocode")
     environment = {**os.environ, "GO111MODULE": "off", "GOPATH": gocode}
-    for source in sorted((EXAMPLES / "go").glob("*.go")):
-        program = directory / source.stem
-        subprocess.run(["go", "build", "-o", program, source], env=environment, check=True)
+    for name in ("send", "consume", "enqueue_job"):
+        command = ["go", "build", "-o", directory / name, f"{name}.go", "session.go"]
+        subprocess.run(command, cwd=EXAMPLES / "go", env=environment, check=True)
     return directory
 
 
@@ -125,23 +125,22 @@ class Bench:
     def __init__(self, url: str, directory: Path, stack: contextlib.ExitStack) -> None:
         self.url = url
         self.app = Dibs(url)
-        self.app.queue("task_queue")
         stack.callback(self.app.close)
         self._directory = directory
         self._evidence = directory / "evidence.tsv"
         self._stack = stack
 
-    def dibs_worker(self) -> Worker:
+    def dibs_worker(self, queue_type: str = "") -> Worker:
         """Start a dibs worker with the app of `tasks.py`, and wait until it consumes."""
-        env = {"DIBS_URL": self.url, "DIBS_TEST_LOG": str(self._evidence)}
+        env = {"DIBS_URL": self.url, "DIBS_TEST_LOG": str(self._evidence), "DIBS_TEST_QUEUE_TYPE": queue_type}
         worker = Worker("tests.interop.tasks:app", "-p", "1", directory=self._directory / "logs", env=env)
         return self._stack.enter_context(worker).wait_ready()
 
     def foreign_worker(self, command: list[str]) -> Foreign:
-        """Start a worker of the tutorial, and wait until it consumes."""
+        """Start a plain consumer, and wait until it consumes."""
         worker = Foreign(command, self.url, self._directory / "foreign.log")
         self._stack.callback(worker.end)
-        worker.wait_for("Waiting for messages")
+        worker.wait_for("consuming task_queue")
         return worker
 
     def run(self, command: list[str], **environment: str) -> subprocess.CompletedProcess[str]:

@@ -9,6 +9,8 @@ from tests.evidence import record
 
 app = Dibs()
 LOG = os.environ.get("DIBS_TEST_LOG", "/dev/null")
+if queue_type := os.environ.get("DIBS_TEST_QUEUE_TYPE"):
+    app.queue("task_queue", type=queue_type)
 
 
 @app.consumer("task_queue")

@@ -1,4 +1,4 @@
-"""P9: the programs of RabbitMQ's work-queue tutorial and dibs exchange plain messages, whoever comes first."""
+"""P9: plain clients and dibs exchange messages, with either declaration of the tutorials and in either order."""
 
 from __future__ import annotations
 
@@ -11,84 +11,85 @@ import pytest
 from tests.interop.conftest import EXAMPLES, Bench
 from tests.waiting import until
 
-
-def producer(language: str, go_programs: Path) -> list[str]:
-    match language:
-        case "python":
-            return [sys.executable, str(EXAMPLES / "new_task.py")]
-        case "go":
-            return [str(go_programs / "new_task")]
-        case _:
-            return [str(EXAMPLES / "new_task.sh")]
+pytestmark = pytest.mark.releases
+each_language = pytest.mark.parametrize("language", ["python", "go"])
+each_form = pytest.mark.parametrize("queue_type", ["", "plain-quorum"], ids=["default", "quorum"])
 
 
-def worker(language: str, go_programs: Path) -> list[str]:
-    return [sys.executable, str(EXAMPLES / "worker.py")] if language == "python" else [str(go_programs / "worker")]
+def client(name, language, go_programs, queue_type=""):
+    program = [sys.executable, str(EXAMPLES / f"{name}.py")] if language == "python" else [str(go_programs / name)]
+    return [*program, "--quorum"] if queue_type else program
 
 
-@pytest.mark.parametrize("language", ["python", "go", "shell"])
-def test_a_dibs_consumer_receives_what_a_tutorial_producer_sends(
-    bench: Bench, go_programs: Path, language: str
-) -> None:
-    bench.dibs_worker()
+@each_form
+def test_a_dibs_consumer_receives_what_a_tutorial_producer_sends(bench, go_programs, queue_type):
+    bench.dibs_worker(queue_type)
+    senders = {language: client("send", language, go_programs, queue_type) for language in ("python", "go")}
+    senders["shell"] = [str(EXAMPLES / "send.sh")]
 
-    ran = bench.run([*producer(language, go_programs), "Pune", "and", "Málaga"])
+    for language, sender in senders.items():
+        ran = bench.run([*sender, "Málaga", language])
+        assert ran.returncode == 0, ran.stderr
 
-    assert ran.returncode == 0, ran.stderr
-    assert [event.key for event in bench.wait_for("plain")] == ["Pune and Málaga"]
+    assert sorted(event.key for event in bench.wait_for("plain", 3)) == ["Málaga go", "Málaga python", "Málaga shell"]
 
 
-@pytest.mark.parametrize("language", ["python", "go"])
-def test_a_dibs_consumer_receives_what_was_sent_to_a_queue_that_the_producer_declared(
-    bench: Bench, go_programs: Path, language: str
-) -> None:
-    ran = bench.run([*producer(language, go_programs), "early"])
+@each_form
+def test_a_dibs_consumer_receives_what_was_sent_to_a_queue_that_the_producer_declared(bench, go_programs, queue_type):
+    for language in ("go", "python"):
+        ran = bench.run([*client("send", language, go_programs, queue_type), language])
+        assert ran.returncode == 0, ran.stderr
 
     bench.dibs_worker()
 
-    assert ran.returncode == 0, ran.stderr
-    assert [event.key for event in bench.wait_for("plain")] == ["early"]
+    assert sorted(event.key for event in bench.wait_for("plain", 2)) == ["go", "python"]
 
 
-@pytest.mark.parametrize("language", ["python", "go"])
-def test_a_tutorial_worker_receives_what_dibs_sends(bench: Bench, go_programs: Path, language: str) -> None:
-    foreign = bench.foreign_worker(worker(language, go_programs))
+@each_form
+@each_language
+def test_a_tutorial_worker_receives_what_dibs_sends(bench, go_programs, language, queue_type):
+    foreign = bench.foreign_worker(client("consume", language, go_programs, queue_type))
+    bench.app.queue("task_queue")
 
     bench.app.send("task_queue", "Pune and Málaga")
 
-    foreign.wait_for("Pune and Málaga")
-    foreign.wait_for("Done")
+    foreign.wait_for("finished Pune and Málaga")
 
 
-@pytest.mark.parametrize("language", ["python", "go"])
+@each_form
+@each_language
 def test_a_tutorial_worker_receives_what_waits_in_a_queue_that_dibs_declared(
-    bench: Bench, go_programs: Path, language: str
-) -> None:
-    command = [sys.executable, "-m", "dibs", "send", "task_queue", "early", "--url", bench.url]
-    subprocess.run(command, check=True, timeout=30, capture_output=True)
+    bench, go_programs, language, queue_type
+):
+    if queue_type:
+        bench.app.queue("task_queue", type=queue_type)
+        bench.app.send("task_queue", "early")
+    else:
+        command = [sys.executable, "-m", "dibs", "send", "task_queue", "early", "--url", bench.url]
+        subprocess.run(command, check=True, timeout=60, capture_output=True)
 
-    foreign = bench.foreign_worker(worker(language, go_programs))
+    foreign = bench.foreign_worker(client("consume", language, go_programs, queue_type))
 
-    foreign.wait_for("early")
-    foreign.wait_for("Done")
+    foreign.wait_for("finished early")
 
 
 def test_dibs_and_tutorial_workers_share_a_queue_and_each_message_is_done_once(
     bench: Bench, go_programs: Path
 ) -> None:
     bench.dibs_worker()
-    foreign = bench.foreign_worker(worker("python", go_programs))
+    foreign = bench.foreign_worker(client("consume", "python", go_programs))
+    bench.app.queue("task_queue")
     texts = [f"message-{number:03}" for number in range(100)]
 
     for text in texts:
         bench.app.send("task_queue", text)
 
     bench.wait_for("plain", 1)
-    foreign.wait_for("Received")
+    foreign.wait_for("started")
     seen: list[str] = []
 
     def all_done() -> bool:
-        theirs = [line.split()[-1] for line in foreign.log.splitlines() if "Received" in line]
+        theirs = [line.split()[-1] for line in foreign.log.splitlines() if "started" in line]
         seen[:] = sorted(theirs + [event.key for event in bench.recorded()])
         return len(seen) >= len(texts)
 

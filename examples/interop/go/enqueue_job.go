@@ -7,66 +7,34 @@
 package main
 
 import (
-	"context"
 	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
-	"fmt"
-	"log"
 	"os"
-	"time"
 
-	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/rabbitmq/amqp091-go"
 )
 
-func failOnError(err error, msg string) {
-	if err != nil {
-		log.Fatalf("%s: %s", msg, err)
-	}
-}
-
 func main() {
-	url := os.Getenv("AMQP_URL")
-	if url == "" {
-		url = "amqp://guest:guest@localhost:5672/"
-	}
 	queue, task := os.Args[1], os.Args[2]
 	args := []json.RawMessage{}
 	for _, arg := range os.Args[3:] {
 		args = append(args, json.RawMessage(arg))
 	}
-	body, err := json.Marshal(map[string]any{"args": args, "kwargs": map[string]any{}})
-	failOnError(err, "Not JSON")
-	id := make([]byte, 16)
-	_, err = rand.Read(id)
-	failOnError(err, "No random numbers")
-
-	conn, err := amqp.Dial(url)
-	failOnError(err, "Failed to connect to RabbitMQ")
-	defer conn.Close()
-	ch, err := conn.Channel()
-	failOnError(err, "Failed to open a channel")
-	failOnError(ch.Confirm(false), "Failed to ask for confirms")
-	returns := ch.NotifyReturn(make(chan amqp.Return, 1))
-	confirms := ch.NotifyPublish(make(chan amqp.Confirmation, 1))
-
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	err = ch.PublishWithContext(ctx, "", queue, true, false, amqp.Publishing{
-		Type:         task,
-		MessageId:    fmt.Sprintf("%x", id),
-		ContentType:  "application/json",
-		DeliveryMode: amqp.Persistent,
-		Body:         body,
+	run(func(s session) error {
+		body, err := json.Marshal(map[string]any{"args": args, "kwargs": map[string]any{}})
+		if err != nil {
+			return err
+		}
+		id := make([]byte, 16)
+		if _, err := rand.Read(id); err != nil {
+			return err
+		}
+		return s.store(queue, amqp091.Publishing{
+			Type:        task,
+			MessageId:   hex.EncodeToString(id),
+			ContentType: "application/json",
+			Body:        body,
+		})
 	})
-	failOnError(err, "Failed to publish")
-
-	// An unroutable message comes back before its confirm.
-	if confirm := <-confirms; !confirm.Ack {
-		log.Fatal("The server refused the job")
-	}
-	select {
-	case <-returns:
-		log.Fatalf("There is no queue %s", queue)
-	default:
-	}
 }

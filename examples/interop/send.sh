@@ -1,7 +1,7 @@
 #!/bin/sh
 # Send a plain message with amqp-publish (Debian: apt-get install amqp-tools). Knows nothing of dibs.
 #
-#     ./new_task.sh Pune........
+#     ./send.sh Pune........
 #
 # amqp-publish does not look whether the queue is there: start a worker first.
 set -eu
