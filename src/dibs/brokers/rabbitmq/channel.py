@@ -108,6 +108,7 @@ class Connection(AsyncioConnection):
         self.confirms: dict[int, Callable[[Confirm], None]] = {}
         #: The beginning of a frame whose rest has not come yet.
         self._rest = b""
+        self._last_channel_number = 0
         super().__init__(parameters, **callbacks)
 
     def write(self, frames: bytes) -> None:
@@ -160,6 +161,21 @@ class Connection(AsyncioConnection):
             lambda _: _StreamingProtocolShim(self), self._nbio
         )
 
+    def _next_channel_number(self) -> int:
+        """Take the numbers in turn, so that late frames for a closed channel do not reach its successor."""
+        limit = self.params.channel_max
+        for step in range(limit):
+            number = (self._last_channel_number + step) % limit + 1
+            if number not in self._channels:
+                self._last_channel_number = number
+                return number
+        raise exceptions.NoFreeChannels
+
+    def _deliver_frame_to_channel(self, value: Any) -> None:
+        """Drop frames that were in flight when their channel closed. The server has requeued those messages."""
+        if value.channel_number in self._channels:
+            super()._deliver_frame_to_channel(value)
+
     def _create_heartbeat_checker(self) -> HeartbeatChecker:
         return _Heartbeat(self, self.params.heartbeat)
 
@@ -188,7 +204,8 @@ class Connection(AsyncioConnection):
             elif kind == spec.FRAME_METHOD and received[payload : payload + 4] in (_ACK, _NACK):
                 tag, is_multiple = struct.unpack_from(">Q?", received, payload + 4)
                 is_stored = received[payload : payload + 4] == _ACK
-                self.confirms[channel](Confirm(tag, is_multiple=is_multiple, is_stored=is_stored))
+                if on_confirm := self.confirms.get(channel):
+                    on_confirm(Confirm(tag, is_multiple=is_multiple, is_stored=is_stored))
             else:
                 _, value = frame.decode_frame(received[begin:end])
                 if value is not None:
@@ -372,6 +389,7 @@ class Channel:
 
     def _on_close(self, _: Any, reason: Exception) -> None:
         self.reason = reason
+        self.connection.confirms.pop(self.raw.channel_number, None)
         for answer in tuple(self._answers):
             if not answer.done():
                 answer.set_exception(reason)

@@ -56,11 +56,31 @@ def from_login(error: BaseException, location: str) -> BrokerError:
         return BrokerUnavailable(f"{location} takes no more connections: {limit[0]}. Raise it, or end some.")
     if "NOT_ALLOWED" in text:
         return AccessRefused(f"{location} refuses the virtual host: it does not exist, or this user may not use it.")
+    if advice := _tls_advice(text):
+        return BrokerUnavailable(f"{location} {advice}")
     inner = re.findall(r"last exception - (.*?); first exception", text)
     said = inner[-1] if inner else text
     if system := re.search(r"\(-?\d+, ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
         said = system[1]
     return BrokerUnavailable(f"{location} can't be reached: {said}. Does the server run there? Is the URL right?")
+
+
+def _tls_advice(text: str) -> str | None:
+    """Explain a failed TLS handshake. The server is running, so the usual advice would mislead."""
+    if found := re.search(r"certificate verify failed: (.*?)\.? \(_ssl", text):
+        reason = found[1].replace("\\", "")
+        if "mismatch" in reason:
+            advice = "Use a host name that the certificate lists."
+        elif "expired" in reason or "not yet valid" in reason:
+            advice = "Renew it, or correct this machine's clock."
+        else:
+            advice = "If a private CA signed it, add cacert=/path/to/ca.pem to the URL's options."
+        return f"has a TLS certificate that is not trusted: {reason}. {advice}"
+    if re.search(r"ALERT_(CERTIFICATE|BAD_CERTIFICATE|UNKNOWN_CA)", text):
+        return "requires a client certificate that it trusts. Give one with the URL options cert= and key=."
+    if re.search(r"WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|record layer failure", text):
+        return "does not answer with TLS. Use the server's TLS port (usually 5671), or amqp://."
+    return None
 
 
 def from_channel(error: BaseException, location: str, doing: str) -> BrokerError:

@@ -60,7 +60,15 @@ class Follower:
             address: of the server.
             streams: of the namespace.
             timeout: seconds that it may be without a step before it is given up.
+
+        Raises:
+            LedgerUnavailable: this Python's SQLite is too old for the index.
         """
+        if sqlite3.sqlite_version_info < (3, 37):  # STRICT tables
+            raise LedgerUnavailable(
+                f"This Python has SQLite {sqlite3.sqlite_version}; the local index of RabbitMQ's ledger needs 3.37 "
+                "or newer. Use a newer Python build. Enqueueing and running jobs work without the index."
+            )
         #: How many entries were deleted by the server before they were read.
         self.missed = 0
         self.path = path_of(address, streams.names.ledger)

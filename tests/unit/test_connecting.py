@@ -1,0 +1,79 @@
+"""Connections to a RabbitMQ that is away, distant, or behind TLS."""
+
+import contextlib
+import signal
+import socket
+import sqlite3
+import ssl
+import subprocess
+
+import pytest
+from pika import frame, spec
+
+from dibs.brokers import connect
+from dibs.brokers.rabbitmq.channel import Channel
+from dibs.errors import LedgerUnavailable
+from tests.waiting import PATIENCE, until
+from tests.workers import Worker
+
+
+@pytest.fixture
+def listener():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(PATIENCE)
+        yield listener
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_signal_stops_a_worker_that_is_still_connecting(listener, tmp_path, number):
+    env = {"DIBS_URL": f"amqp://127.0.0.1:{listener.getsockname()[1]}"}
+    with Worker("tests.interop.tasks:app", "-p", "1", directory=tmp_path, env=env) as worker, listener.accept()[0]:
+        worker.signal(number)
+
+        assert worker.wait(PATIENCE) == 0, worker.log
+        assert "Traceback" not in worker.log
+
+
+@pytest.mark.parametrize(("query", "advice"), [("", "add cacert="), ("?cacert=cert.pem", "Use a host name")])
+def test_an_untrusted_certificate_is_explained(listener, tmp_path, monkeypatch, query, advice):
+    monkeypatch.chdir(tmp_path)
+    key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem"
+    subprocess.run(f"openssl req -x509 {key} -subj /CN=other -out cert.pem".split(), check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain("cert.pem", "key.pem")
+
+    with contextlib.closing(connect(f"amqps://127.0.0.1:{listener.getsockname()[1]}/{query}")) as broker:
+        link = broker._publisher().link
+        with listener.accept()[0] as client, contextlib.suppress(OSError):
+            context.wrap_socket(client, server_side=True).close()
+        until(lambda: "not answered yet" not in str(link.trouble))
+
+        assert advice in str(link.trouble)
+        assert "Does the server run" not in str(link.trouble)
+
+
+def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, caplog):
+    async def deliver_late(connection):
+        closed = await Channel.open(connection)
+        number = closed.raw.channel_number
+        await closed.close()
+        for method in (spec.Basic.Deliver("tag", 1, False, "", "a"), spec.Basic.Ack(1)):
+            connection._on_data_available(frame.Method(number, method).marshal())
+        return number, (await Channel.open(connection)).raw.channel_number
+
+    with contextlib.closing(connect(rabbit_node.url)) as broker:
+        old, new = broker._publisher().link.run(deliver_late, PATIENCE, "testing")
+
+    assert old != new
+    assert [record for record in caplog.records if record.name.startswith("pika")] == []
+
+
+def test_the_index_names_a_sqlite_that_is_too_old(rabbit_node, monkeypatch):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 34, 1))
+    monkeypatch.setattr(sqlite3, "sqlite_version", "3.34.1")
+
+    with (
+        contextlib.closing(connect(rabbit_node.url)) as broker,
+        pytest.raises(LedgerUnavailable, match=r"3\.34\.1.*3\.37"),
+    ):
+        broker.ledger.job("1")
