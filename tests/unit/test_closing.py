@@ -55,7 +55,7 @@ def test_jobs_are_stored_and_recorded_in_every_phase(shared_world, phase):
     command = [sys.executable, "-W", "ignore::UserWarning", "-c", PROGRAM + ending]
 
     ran = subprocess.run(
-        [*command, shared_world.url, shared_world.namespace],
+        [*command, shared_world.url, getattr(shared_world, "namespace", "")],
         capture_output=True,
         text=True,
         timeout=PATIENCE,
@@ -87,7 +87,7 @@ def use(app):
 @pytest.mark.parametrize("end", ["closed", "collected"])
 def test_an_app_leaves_no_thread_or_descriptor(shared_world, end):
     before = resources()
-    app = Dibs(shared_world.url, namespace=shared_world.namespace)
+    app = Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))
     use(app)
     assert resources() - before
 
