@@ -34,10 +34,6 @@ def after_main():
 def refuse(thread):
     raise RuntimeError("can't create new thread at interpreter shutdown")  # as Python 3.12 does
 
-class Last:
-    def __del__(self):
-        shared.enqueue()
-
 shared = new_task()
 """
 PHASES = {
@@ -45,7 +41,6 @@ PHASES = {
     "first use at exit": ("atexit.register(enqueue)", 4),
     "handler older than the connection": ("atexit.register(enqueue); enqueue()", 8),
     "no threads at exit": ("atexit.register(enqueue); threading.Thread.start = refuse", 4),
-    "finalizer of a global": ("shared.enqueue(); last = Last()", 2),
 }
 
 

@@ -1,6 +1,7 @@
 """Connections to a RabbitMQ that is away, distant, or behind TLS."""
 
 import contextlib
+import logging
 import signal
 import socket
 import sqlite3
@@ -12,7 +13,8 @@ from pika import frame, spec
 
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.channel import Channel
-from dibs.errors import LedgerUnavailable
+from dibs.errors import BrokerBusy, LedgerUnavailable
+from tests.proxy import Proxy
 from tests.waiting import PATIENCE, until
 from tests.workers import Worker
 
@@ -66,6 +68,28 @@ def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, cap
 
     assert old != new
     assert [record for record in caplog.records if record.name.startswith("pika")] == []
+
+
+def test_a_logging_handler_that_uses_the_broker_does_not_stop_reconnecting(rabbit_node, monkeypatch):
+    refusals = []
+
+    class Handler(logging.Handler):
+        def emit(self, record):
+            try:
+                broker.queues()
+            except BrokerBusy as error:
+                refusals.append(str(error))
+                raise
+
+    with Proxy(rabbit_node.port) as proxy, contextlib.closing(connect(proxy.url("?ledger=off"))) as broker:
+        link = broker._publisher().link
+        until(lambda: link.trouble is None)
+        monkeypatch.setattr(logging.getLogger("dibs.rabbitmq"), "handlers", [Handler()])
+
+        proxy.cut()
+
+        until(lambda: refusals and link.trouble is None)
+        assert "own I/O thread" in refusals[0]
 
 
 def test_the_index_names_a_sqlite_that_is_too_old(rabbit_node, monkeypatch):

@@ -62,6 +62,8 @@ def from_login(error: BaseException, location: str) -> BrokerError:
     said = inner[-1] if inner else text
     if system := re.search(r"\(-?\d+, ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
         said = system[1]
+    elif "timeout" in said.lower():
+        said = "no answer in time"
     return BrokerUnavailable(f"{location} can't be reached: {said}. Does the server run there? Is the URL right?")
 
 

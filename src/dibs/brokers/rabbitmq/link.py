@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq import faults, login
 from dibs.brokers.rabbitmq.channel import Connection, connect
 from dibs.brokers.rabbitmq.loop import Loop
 from dibs.closing import close_at_exit
-from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, UsageError
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
 from dibs.url import Address
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -99,6 +99,14 @@ class Link:
         """Whether it also works between calls of `block` and `wait`."""
         return self._loop.has_thread
 
+    def check_thread(self) -> None:
+        """Raise BrokerBusy on the I/O thread, which cannot wait for itself."""
+        if self._loop.is_current:
+            raise BrokerBusy(
+                "A logging handler or finalizer called dibs on its own I/O thread. Nothing was stored. Enqueue from "
+                "another thread, for example with logging.handlers.QueueListener."
+            )
+
     def post(self, function: Callable[..., object], *arguments: Any) -> None:
         """Run `function` on the I/O thread, soon. Returns at once.
 
@@ -150,6 +158,7 @@ class Link:
         async def with_connection() -> _T:
             return await work(await self.connected())
 
+        self.check_thread()
         self.post(self.ask)
         return asyncio.run_coroutine_threadsafe(with_connection(), self._loop)
 
@@ -166,7 +175,9 @@ class Link:
             future.cancel()
             if self.trouble is not None:
                 raise self.trouble from error
-            raise BrokerUnavailable(f"{self.location} gave no answer within {timeout:g} s while {doing}.") from error
+            raise BrokerUnavailable(
+                f"{self.location} gave no answer within {round(timeout, 2):g} s while {doing}."
+            ) from error
         except exceptions.AMQPError as error:
             raise faults.from_channel(error, self.location, doing) from error
 
@@ -231,7 +242,8 @@ class Link:
 
     def _end_outage(self) -> None:
         if self._failures:
-            _log.info("Connected to RabbitMQ again. broker=%s", self.location)
+            with contextlib.suppress(DibsError):  # see `_pause`
+                _log.info("Connected to RabbitMQ again. broker=%s", self.location)
         self._failures = 0
 
     async def _on_unreachable(self, trouble: BrokerError) -> None:
@@ -250,7 +262,8 @@ class Link:
         """Wait before the next try; not before each host had its first one."""
         self._failures += 1
         if self._failures == 1 and not isinstance(self.trouble, AccessRefused):
-            _log.warning("No connection to RabbitMQ; trying on. error=%s", self.trouble)
+            with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the link
+                _log.warning("No connection to RabbitMQ; trying on. error=%s", self.trouble)
         if (rounds := self._failures - len(self._parameters)) >= 0:
             longest = min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(rounds, 10))
             await asyncio.sleep(longest * random.uniform(0.5, 1.0))

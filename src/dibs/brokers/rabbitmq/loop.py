@@ -58,6 +58,11 @@ class Loop(asyncio.SelectorEventLoop):
         """Whether it still takes work. In a forked child it does not."""
         return self._io_thread.is_alive() if self.has_thread else not self.is_closed()
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on the loop's own thread."""
+        return threading.get_ident() == self._io_thread.ident and self._io_thread.is_alive()
+
     def block(self, wait: Callable[..., bool], timeout: float) -> bool:
         """Return `wait(timeout=timeout)`, which waits for something that the loop does."""
         if self.has_thread:
