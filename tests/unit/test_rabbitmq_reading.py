@@ -18,7 +18,7 @@ import pytest
 from dibs.broker import Broker
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.ledger import entries, ledger
+from dibs.brokers.rabbitmq.ledger import entries, index, ledger
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
 from dibs.brokers.rabbitmq.ledger.index import Index
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
@@ -72,8 +72,9 @@ def writes(broker: Broker) -> bool:
 def write(world: RabbitWorld, said: Sequence[Entry], *, at_a_time: int = 1) -> None:
     """Write entries into the ledger as a stranger would, and wait until they are there."""
     with world.channel() as channel:
-        channel.confirm_delivery()
         for start in range(0, len(said), at_a_time):
+            if start + at_a_time >= len(said):
+                channel.confirm_delivery()  # a channel's messages are stored in order
             channel.basic_publish(world.stored("dibs.ledger"), "", entries.encode(said[start : start + at_a_time]))
 
 
@@ -129,7 +130,7 @@ def test_the_few_jobs_of_a_task_are_found_without_a_look_at_all_others(
     assert (unknown.jobs, unknown.is_cut) == ([], False)
 
 
-@pytest.mark.timeout(300)  # 30 s, but each kill waits for a new process
+@pytest.mark.timeout(300)  # each kill waits for a new process
 def test_a_reader_that_is_killed_twenty_times_comes_to_the_truth(world: RabbitWorld, tmp_path: Path) -> None:
     history = History(7, jobs=200, steps=MANY, begun=now_ms() - 10 * _HOUR)
     world.open().ledger.refresh()
@@ -183,8 +184,10 @@ def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld)
 
 @pytest.mark.parametrize("is_writing", [False, True], ids=["idle", "in the middle of writing"])
 def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_goes_on(
-    world: RabbitWorld, is_writing: bool
+    world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.follower._DEAD_AFTER", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.place._BUSY", 0.2)
     mine = world.open()
     begin = "b.ledger._follower()._index._connection.execute('BEGIN IMMEDIATE')\n" if is_writing else ""
     end = "b.ledger._follower()._index._connection.execute('COMMIT')\n" if is_writing else ""
@@ -360,15 +363,16 @@ def test_the_index_is_its_owners_alone_and_its_name_tells_no_password(world: Rab
     assert "guest" not in path.name
 
 
-def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recorded(world: RabbitWorld) -> None:
+def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recorded(world, monkeypatch):
     broker = world.open()
     broker.ledger.refresh()
     job, at = handed_over(), now_ms()
-    write(world, [job, Ended(job.id, "a", "t", at, "done", at, "host:1", 1, 0, 2000, False, at, at)])
+    write(world, [job, Ended(job.id, "a", "t", at, "done", at, "host:1", 1, 0, _HOUR, False, at, at)])
     assert ids(broker) == {job.id}
 
-    until(lambda: not ids(broker))
+    monkeypatch.setattr(index, "now_ms", lambda: at + 2 * _HOUR)
 
+    assert not ids(broker)
     assert broker.ledger.job(job.id) is None
 
 

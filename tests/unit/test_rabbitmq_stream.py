@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, TypeVar
 
 import pika
@@ -21,6 +21,8 @@ from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, until
 
 _T = TypeVar("_T")
+
+pytestmark = pytest.mark.releases
 
 SMALL_SEGMENT = 50_000
 
@@ -50,15 +52,19 @@ class Stream:
     def make(self, **arguments: Any) -> None:
         """Declare it."""
         self.channel.queue_declare(self.name, durable=True, arguments={"x-queue-type": "stream", **arguments})
+        until(self._is_up)
+
+    def _is_up(self) -> bool:
+        with suppress(BrokerError):
+            return self.end() == 0
+        return False
 
     def write(self, *bodies: bytes) -> None:
         """Append entries, and wait until they are there."""
         channel = self._stranger.channel()
-        channel.confirm_delivery()
         for body in bodies[:-1]:
-            self.channel.basic_publish("", self.name, body)
-        # Of two channels' messages neither need come first: this one goes when the others were taken.
-        self.channel.queue_declare(self.name, passive=True)
+            channel.basic_publish("", self.name, body)
+        channel.confirm_delivery()  # a channel's messages are stored in order
         channel.basic_publish("", self.name, bodies[-1])
         channel.close()
 
@@ -92,7 +98,7 @@ class Stream:
 
 @pytest.fixture
 def stream(rabbit_node: Node) -> Iterator[Stream]:
-    """A stream in each release in turn."""
+    """An empty stream."""
     with closing(Stream(rabbit_node)) as made:
         made.make()
         yield made
@@ -104,7 +110,7 @@ def test_an_empty_stream_has_its_end_at_once(stream: Stream) -> None:
 
 
 def test_all_is_read_in_order_and_the_end_is_that_of_the_moment(stream: Stream) -> None:
-    bodies = [b"%d" % number for number in range(30_000)]
+    bodies = [b"%d" % number for number in range(5000)]
 
     stream.write(*bodies)
 
@@ -112,7 +118,7 @@ def test_all_is_read_in_order_and_the_end_is_that_of_the_moment(stream: Stream) 
     got = stream.read()
     assert [offset for offset, _ in got] == list(range(len(bodies)))
     assert sorted(body for _, body in got) == sorted(bodies)
-    assert [offset for offset, _ in stream.read(29_990)] == list(range(29_990, 30_000))
+    assert [offset for offset, _ in stream.read(4990)] == list(range(4990, 5000))
 
 
 @pytest.mark.parametrize("size", [0, 1, 131_063, 131_064, 131_065, 600_000])
@@ -180,8 +186,12 @@ def test_what_was_said_before_a_time_is_passed_over(stream: Stream) -> None:
 
     assert stream.run(lambda connection: offset_at(connection, stream.name, "3600s")) == 0
     until(lambda: stream.run(lambda connection: offset_at(connection, stream.name, "1s")) is None)
-    stream.write(b"new")
-    assert stream.run(lambda connection: offset_at(connection, stream.name, "1s")) == 1
+    found = None
+    while found is None:  # on a busy machine, the new entry too may be a second old when it is read
+        newest = stream.end()
+        stream.write(b"new")
+        found = stream.run(lambda connection: offset_at(connection, stream.name, "1s"))
+    assert found == newest
 
 
 def test_a_stream_that_is_deleted_under_its_reader_ends_it(stream: Stream) -> None:

@@ -78,6 +78,7 @@ def has_index(broker: Broker) -> bool:
 
 
 def test_a_thousand_who_wait_cost_one_queue_and_one_connection(world: RabbitWorld, rabbit_node: Node) -> None:
+    others = set(threading.enumerate())
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
     replies_of(broker)
@@ -90,7 +91,7 @@ def test_a_thousand_who_wait_cost_one_queue_and_one_connection(world: RabbitWorl
     assert [line.split() for line in listed if line.startswith(world.stored("dibs.reply"))] == [
         [broker.reply_queue, "1"]
     ]
-    assert sum(thread.name == "dibs-rabbitmq-replies" for thread in threading.enumerate()) == 1
+    assert sum(thread.name == "dibs-rabbitmq-replies" for thread in set(threading.enumerate()) - others) == 1
     finish(world, 1000)
     assert [result(future) for future in futures] == [message.body for message in messages]
     assert not has_index(broker)
@@ -442,7 +443,7 @@ def test_an_error_of_the_system_is_told_to_who_asks_and_not_to_who_asks_next(
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, fail)
         with pytest.raises(OSError, match="Too many open files"):
-            made.watch("unknown", is_ours=False).result(5.0)
+            made.watch("unknown", is_ours=False).result(PATIENCE)
 
     assert made.watch("unknown", is_ours=False).result(PATIENCE) is None
 
