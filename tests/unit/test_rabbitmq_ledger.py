@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, TypeVar, cast
+from unittest.mock import Mock
 
 import msgspec
 import pika
@@ -19,7 +22,7 @@ from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.channel import Connection
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.hold import Lane
-from dibs.brokers.rabbitmq.ledger import control, entries, journal, outcomes, stream
+from dibs.brokers.rabbitmq.ledger import control, entries, journal, outcomes, stream, streams
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
@@ -34,16 +37,18 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Replayed,
 )
 from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
-from dibs.brokers.rabbitmq.ledger.stream import Batch
+from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
+from dibs.brokers.rabbitmq.link import Link
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.life import Note, Progress
 from dibs.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from dibs.selection import EVERY
+from dibs.url import parse
 from tests.conformance.asking import life, snapshot
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import job, receive, receive_nothing, until
+from tests.waiting import PATIENCE, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 if TYPE_CHECKING:
@@ -54,8 +59,8 @@ _E = TypeVar("_E", bound=Entry)
 
 
 @pytest.fixture
-def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
-    """A namespace of its own."""
+def world(rabbit_node: Node, monkeypatch: pytest.MonkeyPatch) -> Iterator[RabbitWorld]:
+    """A namespace of its own, closed while the test's patches still apply."""
     world = RabbitWorld(rabbit_node)
     yield world
     world.close()
@@ -65,12 +70,28 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
     """Return the entries of a kind, once there are so many."""
     found: list[_E] = []
 
+    async def read(connection: Connection) -> list[_E]:
+        batch: Batch = []
+        reader = await StreamReader.open(connection, world.stored(stream), start="first", on_batch=batch.extend)
+        await reader.reach(await reader.end())
+        await reader.close()
+        return [entry for _, body in batch for entry in entries.decode(body) if isinstance(entry, kind)]
+
     def are_there() -> bool:
-        found[:] = [entry for entry in world.recorded(stream) if isinstance(entry, kind)]
+        with suppress(BrokerError):  # the stream is still being created
+            found[:] = link.run(read, PATIENCE, "testing")
         return len(found) >= count
 
-    until(are_there)
+    with closing(Link(parse(world.url), "test", Mock())) as link:
+        until(are_there)
     return found
+
+
+def wait_for_confirms(broker: Broker) -> None:
+    """Wait until the ledger has confirmed all that the broker has written."""
+    publisher, is_told = broker._publisher(), threading.Event()
+    publisher.link.post(publisher.journal.call_when_told, is_told.set)
+    assert is_told.wait(PATIENCE)
 
 
 def held(broker: Broker, *messages: Message) -> tuple[RabbitConsumer, dict[str, Delivery]]:
@@ -428,6 +449,7 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
 ) -> None:
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(200)))
+    wait_for_confirms(broker)
     calls = Calls()
     calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
     calls.spy(monkeypatch, Journal, "_answer", lambda _, record: len(entries.decode(record.body)))
@@ -515,7 +537,10 @@ def test_jobs_go_on_and_the_stream_is_made_again_when_it_is_deleted(world: Rabbi
     consumer.settle([(delivery, Done(b"1")) for delivery in by_id.values()])
     consumer.close()
 
-    assert len(receive(broker.consume(["b"], limit=2), 2, within=1.0)) == 1
+    other = broker.consume(["b"], limit=2)
+    assert len(receive(other, 1)) == 1
+    assert receive_nothing(other)
+    wait_for_confirms(broker)
     assert is_settled(world)
     assert {entry.id for entry in of_kind(world, Ended)} == by_id.keys()
     assert [entry.queue for entry in of_kind(world, Enqueued)][-1] == "b"
@@ -551,6 +576,7 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(3)))
@@ -605,19 +631,26 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard: list[Callable[[], None]] = []
-    on_confirm = Journal._on_confirm
-    monkeypatch.setattr(Journal, "_on_confirm", lambda *given: heard.append(lambda: on_confirm(*given)))
+    answer = Journal._answer
+    monkeypatch.setattr(outcomes, "_PATIENCE", 3600.0)
     broker = world.open()
     message = job("a")
     consumer, by_id = held(broker, message)
+    wait_for_confirms(broker)
+    monkeypatch.setattr(Journal, "_answer", lambda *given, **named: heard.append(lambda: answer(*given, **named)))
     consumer.settle([(by_id[message.id], Done(b"1"))])
-    until(lambda: len(heard) >= 2)
+    until(lambda: bool(heard))
 
     break_channel(consumer)
     until(lambda: bool(consumer._intake.holds.expected._others))
     for hear in heard:
         broker._publisher().link.post(hear)  # type: ignore[attr-defined]
-    assert receive_nothing(consumer, within=2.5)  # of which one second is the pause before the next channel
+
+    def has_come_again() -> bool:
+        assert receive_nothing(consumer, within=0.05)
+        return not consumer._intake.holds.expected._others
+
+    until(has_come_again)
     consumer.close()
 
     assert is_settled(world)
@@ -656,6 +689,7 @@ def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.05)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(journal, "MOST_BYTES", 5000)
     monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
     broker = world.open()
@@ -689,7 +723,9 @@ def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> Non
     code = (
         "import sys\n"
         "from dibs.brokers import connect\n"
+        "from dibs.brokers.rabbitmq import publisher\n"
         "from dibs.message import Message\n"
+        "publisher._JOURNAL_TIMEOUT = 50\n"
         "broker = connect(sys.argv[1], namespace=sys.argv[2])\n"
         "broker.send([Message(body=b'{}', queue='a', id='the-one')])\n"
     )
@@ -730,7 +766,7 @@ def test_a_producer_and_a_worker_have_a_ledger_with_the_rights_that_the_guide_na
 ) -> None:
     entitled = world.open()
     entitled.send([job("a")])
-    entitled.consume(["b"], limit=1).close()
+    entitled.consume(["b"], limit=1)
     of_kind(world, Enqueued)
     until(lambda: world.has_exchange("dibs.roll"))
     to_the_ledger = ("dibs", "dibs.ledger")
@@ -841,6 +877,7 @@ def test_a_worker_that_is_asked_answers_with_what_it_last_said(world: RabbitWorl
     consumer = broker.consume(["a"], limit=1)
     consumer.show(snapshot("host:1"))
     consumer.show(snapshot("host:2"))
+    until(lambda: world.has_exchange("dibs.roll"))
     reply = world.stored("dibs.reply.one")
     with world.channel() as channel:
         channel.exchange_declare(world.stored("dibs.reply"), "direct", durable=True)
@@ -916,6 +953,7 @@ def test_a_cancel_means_a_job_whose_producers_clock_is_ahead(
 def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(control, "_PAUSE", 0.05)
     broker = world.open()
     broker.pause("b")
     consumer = broker.consume(["a"], limit=1)
@@ -925,11 +963,9 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
 
     broker.pause("a")
 
-    def is_heeded() -> bool:
-        broker.send([job("a")])
-        return receive_nothing(consumer)
-
-    until(is_heeded)
+    until(lambda: consumer._intake.orders.paused == {"a"})
+    broker.send([job("a")])
+    assert receive_nothing(consumer)
     assert [entry.queue for entry in of_kind(world, Pause, stream="dibs.control")] == ["a"]
 
 
@@ -959,6 +995,55 @@ def test_nothing_of_a_paused_queue_is_handed_out_however_long_it_takes_to_read_t
     consumer = world.open(handover_timeout=handover_timeout).consume(["a"], limit=1)
 
     assert receive_nothing(consumer, within=1.0)
+
+
+def crashing_once(function):
+    """End the first caller's connection, as RabbitMQ 3.10 does when a stream is used while it is being created."""
+    errors = [pika.exceptions.ConnectionClosedByBroker(541, "INTERNAL_ERROR")]
+
+    async def call(connection, *given):
+        if not errors:
+            return await function(connection, *given)
+        connection._terminate_stream(errors[0])
+        while connection.is_open:
+            await asyncio.sleep(0)
+        raise errors.pop()
+
+    return call
+
+
+def test_a_pause_is_heeded_although_reading_it_crashes_once(world, monkeypatch):
+    broker = world.open()
+    broker.pause("a")
+    monkeypatch.setattr(control, "end_of", crashing_once(stream.end_of))
+
+    consumer = broker.consume(["a"], limit=1)
+
+    assert consumer._intake.orders.paused == {"a"}
+
+
+def test_a_job_is_recorded_although_declaring_the_ledger_crashes_once(world, monkeypatch):
+    monkeypatch.setattr(streams, "_declare", crashing_once(streams._declare))
+    message = job("a")
+
+    world.open().send([message])
+
+    assert of_kind(world, Enqueued)[0].id == message.id
+
+
+def test_jobs_run_while_the_control_stream_is_down_and_pauses_count_when_it_is_back(world, monkeypatch, caplog):
+    broker = world.open()
+    broker.pause("b")
+    monkeypatch.setattr(control, "_PAUSE", 0.05)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(control, "_CATCH_UP_TIMEOUT", 0.1)
+        patch.setattr(control, "end_of", lambda *_: asyncio.Event().wait())
+        consumer, by_id = held(broker, job("a"))
+
+    assert len(by_id) == 1
+    until(lambda: consumer._intake.orders.paused == {"b"})
+    assert caplog.text.count(f"stream={world.stored('dibs.control')}") == 1
 
 
 def test_cancels_are_stored_as_they_were_asked_for(world: RabbitWorld) -> None:

@@ -6,6 +6,7 @@ The last word counts for a queue, and a cancel stands for ever: a delayed job ma
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
@@ -16,9 +17,11 @@ from dibs.brokers.rabbitmq.channel import Channel, Confirm, Connection, Encoded,
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, Pause, Replayed
 from dibs.brokers.rabbitmq.ledger.stream import Batch, Start, StreamReader, end_of, offset_at
-from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
 from dibs.message import Message, is_its_own, now_ms
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds that are read besides, so that no age is too young by a rounding, or by two clocks.
 _SLACK = 60
@@ -155,6 +158,8 @@ class Orders:
         self._pause = _PAUSE
         #: The last try cost the connection, and whether any other one would.
         self._is_costly = self._is_hopeless = False
+        #: Tries in a row that cost the connection, and whether the last one got no answer.
+        self._crashes, self._is_down = 0, False
         #: Queues, without the namespace.
         self.paused: frozenset[str] = frozenset()
         #: Jobs, with the time up to which they were to be handed over for the cancel to mean them.
@@ -182,6 +187,8 @@ class Orders:
 
     async def follow(self, connection: Connection) -> None:
         """Read all that was asked for until now, then go on live. Where that can't be done it says so, once."""
+        if self._connection is connection and self._retry is not None and not self._retry.done():
+            return
         async with self._lock:
             if self._is_costly and self._connection is not connection:
                 self._connection, self._is_live = connection, False
@@ -191,20 +198,29 @@ class Orders:
 
     async def _follow(self, connection: Connection) -> None:
         self._connection, self._is_live = connection, False
-        self._give_up_retry()
+        if self._retry is not asyncio.current_task():
+            self._give_up_retry()
         try:
             async with asyncio.timeout(_CATCH_UP_TIMEOUT) as limit:
                 while not await self._catch_up(connection, limit):
                     await asyncio.sleep(_LOOK)
                 await self._go_on(connection)
-        except (exceptions.AMQPError, LedgerUnavailable, TimeoutError) as error:
+        except TimeoutError:
+            if not self._is_down:
+                text = "%s until the stream is available. Jobs still run. Start the nodes that hold it. stream=%s"
+                _log.warning(text, _UNHEEDED, self._streams.names.control)
+            self._is_down = True
+            self._follow_soon(connection)
+        except (exceptions.AMQPError, LedgerUnavailable) as error:
             if connection.is_open:
                 self._streams.tell(_UNHEEDED, faults.text_of(error))
                 self._follow_soon(connection)
             elif faults.code_of(error) >= faults.NOT_IMPLEMENTED:
                 # The server has no streams, or can't bring this one up, and takes it out on the connection.
-                self._streams.tell(_UNHEEDED, faults.text_of(error))
-                self._is_costly, self._is_hopeless = True, faults.has_no_streams(error)
+                self._crashes += 1
+                if self._crashes >= CRASHES or faults.has_no_streams(error):
+                    self._streams.tell(_UNHEEDED, faults.text_of(error))
+                    self._is_costly, self._is_hopeless = True, faults.has_no_streams(error)
 
     def _follow_soon(self, connection: Connection) -> None:
         self._give_up_retry()
@@ -230,7 +246,9 @@ class Orders:
 
     async def _read(self, connection: Connection, limit: asyncio.Timeout) -> None:
         stream = self._streams.names.control
-        end = await end_of(connection, stream)
+        async with self._streams.turn():
+            end = await end_of(connection, stream)
+        limit.reschedule(asyncio.get_running_loop().time() + _CATCH_UP_TIMEOUT)
         if end < self._next:  # it was deleted meanwhile, and is another one
             self._next = 0
         if not self._next:
@@ -256,6 +274,8 @@ class Orders:
             arguments={"x-stream-offset": self._next},
         )
         self._is_live, self._is_costly, self._pause = True, False, _PAUSE
+        self._crashes, self._is_down = 0, False
+        self._give_up_retry()
 
     def _begin_again(self, connection: Connection, *, is_deleted: bool = False) -> None:
         """Follow the stream anew: it was deleted, or its channel closed."""

@@ -29,7 +29,7 @@ from dibs.brokers.rabbitmq.chores import Chores
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.answers import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
-from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -98,6 +98,8 @@ class Journal:
         self._rest = _REST
         #: How often the streams were made since something was stored.
         self._declares = 0
+        #: How many connections the server ended since then.
+        self._crashes = 0
         self._numbers = itertools.count(1)
         #: Records of jobs that were handed over, which wait for company, and what ends their wait.
         self._held: list[bytes] = []
@@ -249,13 +251,7 @@ class Journal:
                 self._miss(faults.text_of(error))
         except exceptions.AMQPError as error:  # the connection is lost: the next one opens its own
             if declares and faults.code_of(error) >= faults.NOT_IMPLEMENTED:
-                self._is_hopeless = True
-                self._miss(faults.text_of(error))
-                if faults.has_no_streams(error):
-                    self._streams.absence = error
-                else:
-                    asyncio.get_running_loop().call_later(self._rest, self._hope)
-                    self._rest = min(2 * self._rest, _LONGEST_REST)
+                self._on_crash(error)
         else:
             if self._connection is connection and channel.is_open:
                 self._use(channel)
@@ -263,6 +259,19 @@ class Journal:
             self._is_opening = False
         if self._waiting and self._channel is None:
             self._open_soon(_PAUSE if is_down else 0.0, declares=is_down)
+
+    def _on_crash(self, error: Exception) -> None:
+        """Pause writing if the stream keeps costing the connection, which jobs need too."""
+        self._crashes += 1
+        if faults.has_no_streams(error):
+            self._streams.absence = error
+        elif self._crashes >= CRASHES:
+            asyncio.get_running_loop().call_later(self._rest, self._hope)
+            self._rest = min(2 * self._rest, _LONGEST_REST)
+        else:
+            return
+        self._is_hopeless = True
+        self._miss(faults.text_of(error))
 
     def _hope(self) -> None:
         """Write again from now on: the server may have mended what was wrong with its stream."""
@@ -306,7 +315,7 @@ class Journal:
             self._waiting.append(record)
             asyncio.get_running_loop().call_later(_PAUSE, self._flush)
         else:
-            self._declares, self._rest = 0, _REST
+            self._declares, self._crashes, self._rest = 0, 0, _REST
             self._bytes -= len(record.body)
             if self._lost:
                 _log.warning("The ledger takes records again. lost=%d", self._lost)
@@ -346,6 +355,9 @@ class Journal:
                 self._miss(faults.text_of(reason))
             case faults.PRECONDITION_FAILED:
                 self._on_too_large(faults.text_of(reason))
+            case faults.INTERNAL_ERROR if self._sent:
+                self._take_back()
+                self._on_crash(reason)
             case _:
                 self._take_back()
                 self._open_soon(_PAUSE)

@@ -227,14 +227,19 @@ async def _consume(channel: Channel, tap: Tap, name: str, start: Start, window: 
     sieve = Sieve.of(channel.connection)
     sieve.put(number, tap)
     channel.watch(lambda _: sieve.remove(number))
-    if window is not None:
-        await channel.call(channel.raw.basic_qos, prefetch_count=window)
-    await channel.call(
-        channel.raw.basic_consume,
-        queue=name,
-        on_message_callback=lambda *_: None,  # the tap has them
-        arguments={"x-stream-offset": start},
-    )
+    try:
+        if window is not None:
+            await channel.call(channel.raw.basic_qos, prefetch_count=window)
+        await channel.call(
+            channel.raw.basic_consume,
+            queue=name,
+            on_message_callback=lambda *_: None,  # the tap has them
+            arguments={"x-stream-offset": start},
+        )
+    except asyncio.CancelledError:  # timed out: each further try would leave another channel open
+        if channel.is_open:
+            channel.raw.close()
+        raise
 
 
 async def _round_trip(channel: Channel) -> None:

@@ -6,8 +6,13 @@ satisfy `mandatory` for a job whose queue is gone.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
-from collections.abc import Mapping
+import os
+import threading
+import time
+from collections.abc import AsyncIterator, Mapping
 
 from pika import exceptions
 
@@ -21,10 +26,15 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: What makes a queue a stream.
 STREAM: dict[str, object] = {"x-queue-type": "stream"}
+#: How many connections in a row a stream may cost before dibs pauses using it. RabbitMQ 3.10 also ends a connection
+#: that uses a healthy stream while it is being created or elects a leader.
+CRASHES = 4
 #: The largest segment of a stream. What is old goes segment by segment.
 _SEGMENT_BYTES = 50 * 1000 * 1000
 #: Of how many segments the ledger has room for at the least.
 _SEGMENTS = 4
+#: Seconds that a connection waits for its turn at most, and between two checks.
+_TURN_TIMEOUT, _TURN_INTERVAL = 3.0, 0.005
 
 
 class Streams:
@@ -38,6 +48,21 @@ class Streams:
         self.absence: BaseException | None = None
         #: What was said to be missing here.
         self._told: set[str] = set()
+        #: By process: a forked child must not inherit a held lock.
+        self._turns: dict[int, threading.Lock] = {}
+
+    @contextlib.asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Keep this process's connections from reading a stream that another one is creating. See `CRASHES`."""
+        lock = self._turns.setdefault(os.getpid(), threading.Lock())
+        deadline = time.monotonic() + _TURN_TIMEOUT
+        while not (is_held := lock.acquire(blocking=False)) and time.monotonic() < deadline:
+            await asyncio.sleep(_TURN_INTERVAL)
+        try:
+            yield
+        finally:
+            if is_held:
+                lock.release()
 
     async def declare(self, connection: Connection) -> None:
         """Make both streams, where they don't exist. Existing ones are used as they are.
@@ -50,8 +75,9 @@ class Streams:
             raise LedgerUnavailable(
                 f"{self.names.ledger} does not exist, and this app may not make it (declare=False)"
             )
-        for name, arguments in self.arguments().items():
-            await _declare(connection, name, arguments)
+        async with self.turn():
+            for name, arguments in self.arguments().items():
+                await _declare(connection, name, arguments)
 
     def arguments(self) -> dict[str, dict[str, object]]:
         """Return what each stream is made with, by its name."""
