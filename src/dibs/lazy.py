@@ -13,6 +13,7 @@ import opcode
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
+from threading import Thread
 from types import CellType
 from typing import Any
 
@@ -74,6 +75,8 @@ def _is_unevaluated(value: Any) -> bool:
 
     if isinstance(value, Future) or hasattr(type(value), "_asyncio_future_blocking"):
         return not value.done()
+    if isinstance(value, Thread):
+        return value.ident is None or value.is_alive()
     if inspect.isgenerator(value):
         return value.gi_frame is not None
     if isinstance(value, Iterator):

@@ -7,6 +7,7 @@ import inspect
 import signal
 import sys
 from concurrent.futures import Future
+from threading import Thread
 
 import pytest
 
@@ -99,7 +100,9 @@ def test_a_decorator_may_run_or_skip_the_body(decorate, body, use):
     assert run(decorate(use, body)) == (Done(b"1"), [])
 
 
-@pytest.mark.parametrize("make", [generator, async_generator, Future, lambda: map(str, "a"), lambda: [generator()]])
+@pytest.mark.parametrize(
+    "make", [generator, async_generator, Future, Thread, lambda: map(str, "a"), lambda: [generator()]]
+)
 def test_unevaluated_work_is_done_with_a_warning(make, caplog):
     def work():
         return make()

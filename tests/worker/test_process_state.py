@@ -150,3 +150,26 @@ def test_all_processes_of_a_worker_use_one_database(project, url):
         project.call("unpack", "second")
 
         assert {project.app.job(name).result(timeout=60) for name in ("first", "child", "second")} == {"indexed"}
+
+
+def test_a_worker_runs_in_a_directory_that_it_cannot_enter_and_with_the_apps_own_stdout(project):
+    project.write(
+        SOURCE
+        + """
+@app.on_start
+def lock_out():
+    sys.stdout = io.TextIOWrapper(sys.stdout.buffer)
+    os.mkdir("closed")
+    os.chdir("closed")
+    os.chmod(".", 0)
+    if os.geteuid() == 0:
+        os.seteuid(65534)
+"""
+    )
+
+    with project.worker() as worker:
+        project.call("do", "os.chdir('/'); print('moved')")
+
+        assert "moved\n" in worker.log
+        assert "stays changed for later jobs state=working directory" in worker.log
+    (project.folder / "closed").chmod(0o700)

@@ -142,3 +142,15 @@ def test_other_green_threads_are_refused_with_the_reason(project):
         assert worker.wait() == 2
 
     assert "Start the worker with -c 1" in worker.log
+
+
+@pytest.mark.parametrize("first", ["", "from gevent import monkey; monkey.patch_all(thread=False)\n"])
+def test_plain_functions_beside_a_loop_run_when_gevent_patches_late_or_in_part(project, first):
+    project.write("@task\ndef do(code): exec(code)\n", "loop", first=first)
+
+    with project.worker() as worker:
+        project.call("do", first or "from gevent import monkey; monkey.patch_all()")
+        jobs = [project.enqueue("do", "time.sleep(0.02)") for _ in range(9)]
+
+        assert [job.result(timeout=60) for job in jobs] == [None] * 9
+    assert ("patch at import instead" in worker.log) == (not first)

@@ -23,6 +23,7 @@ from dibs.chaos.server import Server
 from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app, awork, work
 from dibs.chaos.verdict import Findings, Report, judge, lines
 from dibs.chaos.wrecker import Wrecker
+from dibs.commands import command
 from dibs.errors import BadOption, BrokerError, UnknownQueue, UsageError
 from dibs.message import new_id
 from dibs.outcome import DeadLetter
@@ -338,9 +339,10 @@ class _Trial:
             screen.line(f"All evidence and the processes' output are in {self._directory}.")
         elif report.is_whole:
             screen.line(("Nothing was lost.", "1;32"))
-        screen.line(
-            f"The same plan again: dibs chaos {self._repeat()} --jobs {report.jobs} --seconds {report.seconds:g}"
+        again = command(
+            "chaos", seed=self._plan.seed, jobs=report.jobs, seconds=f"{report.seconds:g}", url=self._options.url
         )
+        screen.line(f"The same plan again: {again}")
         if self._options.url is not None:
             screen.line(f"Left in the broker, empty: what is named {NAMESPACE}.*")
         if self._options.is_json:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 import sys
 import threading
+from _thread import start_new_thread
+from queue import SimpleQueue
 from types import BuiltinFunctionType
 from typing import Any
+
+# This module is imported before the app, so it has the originals for modules that are imported later.
+__all__ = ["SimpleQueue", "find_gevent", "has_green_threads", "start_new_thread"]
 
 
 def find_gevent() -> Any:

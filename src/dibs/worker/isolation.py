@@ -17,18 +17,21 @@ import sys
 import threading
 from _thread import get_ident
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from types import ModuleType
 from typing import Any
 
 from dibs.current import watch_here
 from dibs.exits import FORKS
 from dibs.worker.frames import WAKING
+from dibs.worker.greenlets import find_gevent
 from dibs.worker.joblog import SavedLogging
 from dibs.worker.streams import SavedStreams
 
 _RESTORED = "process state that a job changed was restored state=%s task=%s"
 _KEPT = "process state that a job changed stays changed for later jobs state=%s task=%s"
 _SHARED = "a job changed process state that all slots share; run this task with -c 1 state=%s task=%s"
+_PATCHED = "a job patched the standard library, which can hang other jobs; patch at import instead state=%s task=%s"
 _DIRECTORY, _UMASK, _MASK = "working directory", "umask", "signal mask"
 _TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 
@@ -63,7 +66,9 @@ class Isolation:
     def save(self) -> None:
         """Take the present state as the one in which every job starts."""
         # A descriptor finds the directory even after a deployment has renamed it.
-        self._directory = os.open(os.curdir, getattr(os, "O_PATH", os.O_RDONLY))
+        self._directory = -1
+        with suppress(PermissionError):  # `sudo -u` may start a worker in a directory that it cannot enter
+            self._directory = os.open(os.curdir, getattr(os, "O_PATH", os.O_RDONLY))
         self._umask = os.umask(0o077)
         os.umask(self._umask)
         self._environment: dict[str, str | None] = dict(os.environ)
@@ -72,6 +77,7 @@ class Isolation:
         self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
         self._loop = getattr(_loop_slot(), "_loop", None)
         self._limits = sys.getrecursionlimit(), socket.getdefaulttimeout()
+        self._get_ident = threading.get_ident
         self._streams = SavedStreams()
         self._logging = SavedLogging()
         self._seen = self._look()
@@ -92,7 +98,13 @@ class Isolation:
 
     def _look(self) -> tuple[object, ...]:
         """Return the state that can be read without a system call."""
-        return self._streams.look(), self._logging.look(), sys.getrecursionlimit(), socket.getdefaulttimeout()
+        return (
+            self._streams.look(),
+            self._logging.look(),
+            sys.getrecursionlimit(),
+            socket.getdefaulttimeout(),
+            threading.get_ident,
+        )
 
     def _clean_up(self, watch: object) -> None:
         if self._look() != self._seen:
@@ -135,9 +147,12 @@ class Isolation:
     def _restore_directory(self, state: str) -> Findings:
         try:
             is_same = os.path.samestat(os.stat(os.curdir), os.fstat(self._directory))  # noqa: PTH116
-        except PermissionError:
+        except OSError:
             is_same = False
-        os.fchdir(self._directory)
+        try:
+            os.fchdir(self._directory)
+        except (OSError, ValueError):
+            return [(_KEPT, state)]
         if self._slots > 1:
             return [(_SHARED, state)]
         return [] if is_same else [(_RESTORED, state)]
@@ -178,6 +193,11 @@ class Isolation:
             findings.append((_RESTORED, "logging"))
         if self._logging.adopt():
             findings.append((_KEPT, "root logger"))
+        if threading.get_ident is not self._get_ident:
+            self._get_ident = threading.get_ident
+            findings.append((_PATCHED, "threading"))
+            if (gevent := find_gevent()) is not None:
+                gevent.get_hub()  # threads that create the first hub at the same time deadlock in its imports
         before, self._limits = self._limits, (sys.getrecursionlimit(), socket.getdefaulttimeout())
         for state, old, new in zip(("recursion limit", "default socket timeout"), before, self._limits, strict=True):
             if old != new:

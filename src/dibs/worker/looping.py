@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
@@ -13,6 +14,7 @@ from dibs.outcome import Cancelled, Done, JobTimeout, Outcome
 from dibs.run import Call, overtime_text
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Overdue, Start
+from dibs.worker.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.options import TIMEOUT_PATIENCE
 from dibs.worker.watch import Interrupter, Watch
@@ -75,6 +77,8 @@ class _Loop:
         self._executor = executor
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
+        self._native_threads = 0
+        self._native_calls: SimpleQueue[tuple[Callable[[], Outcome], asyncio.Future[Outcome]]] = SimpleQueue()
         self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
         self._running: set[asyncio.Task[None]] = set()
         self._coroutines: dict[int, _CoroutineWatch] = {}
@@ -125,12 +129,31 @@ class _Loop:
             outcome = await self._await(start.number, begun)
         else:
             context = copy_context()  # has what the start hooks set, which a thread knows nothing of
-            outcome = await self._loop.run_in_executor(
-                self._threads, lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
+            outcome = await self._on_thread(
+                lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
             )
         if not isinstance(outcome, Done) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.send(Finished(start.number, outcome))
+
+    def _on_thread(self, call: Callable[[], Outcome]) -> asyncio.Future[Outcome]:
+        if self._executor.gevent is not None or find_gevent() is None:
+            return self._loop.run_in_executor(self._threads, call)
+        # gevent has patched late or in part. The pool would mix native and cooperative waits, and hang.
+        outcome: asyncio.Future[Outcome] = self._loop.create_future()
+        if self._native_threads < len(self._running):
+            start_new_thread(self._serve_native_calls, ())
+            self._native_threads += 1
+        self._native_calls.put((call, outcome))
+        return outcome
+
+    def _serve_native_calls(self) -> None:
+        try:
+            while True:
+                call, outcome = self._native_calls.get()
+                self._loop.call_soon_threadsafe(outcome.set_result, call())
+        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
+            end_with(error)
 
     async def _await(self, number: int, call: Call) -> Outcome:
         """Run a coroutine function, which is cancelled when its time is over."""

@@ -7,7 +7,6 @@ It talks to its supervisor alone, never to the queue that feeds it, and dies wit
 from __future__ import annotations
 
 import ctypes
-import io
 import os
 import signal
 import sys
@@ -22,6 +21,7 @@ from dibs.worker.importing import import_app
 from dibs.worker.isolation import Isolation
 from dibs.worker.line import Line
 from dibs.worker.serving import serve
+from dibs.worker.streams import flush_each_line
 
 #: From linux/prctl.h.
 _PR_SET_PDEATHSIG = 1
@@ -30,8 +30,7 @@ _PR_SET_PDEATHSIG = 1
 def main(descriptor: int, permits: int) -> None:
     """Import the app, say so, and run jobs until told to stop."""
     _die_with_parent()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # in a pipe, Python would hold back 8 KiB of what tasks print
+    flush_each_line()
     # Service managers send SIGTERM to all processes of a worker. How it ends is the supervisor's to say; a handler,
     # unlike SIG_IGN, is not inherited by programs that a task starts, and here not by its forked children either.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005

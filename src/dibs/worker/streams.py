@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import logging
 import os
 import sys
@@ -11,10 +12,17 @@ from typing import Any
 _DESCRIPTORS = {"stdout": 1, "stderr": 2}
 
 
+def flush_each_line() -> None:
+    """Make `print` appear at once. In a pipe, Python would hold back 8 KiB."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and not _is_closed(sys.stdout):
+        sys.stdout.reconfigure(line_buffering=True)
+
+
 class SavedStreams:
     """The streams as they are when this object is created."""
 
     def __init__(self) -> None:
+        flush_each_line()  # the app may have installed a stream of its own
         self._streams = {name: getattr(sys, name) for name in _DESCRIPTORS}
         self._was_reopened = False
         # Without a stream, the worker was started with that descriptor closed, and it may now be another file's.
