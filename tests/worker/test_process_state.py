@@ -75,7 +75,9 @@ def test_signal_handlers_and_the_event_loop_are_restored_and_variables_are_repor
 
     with project.worker() as worker:
         project.call("do", "signal.signal(signal.SIGURG, print); signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
-        project.call("do", "os.environ['TOKEN'] = 'hunter2'; asyncio.run(asyncio.sleep(0))")
+        project.call(
+            "do", "os.environ['TOKEN'] = 'hunter2'; sys.setrecursionlimit(900); asyncio.run(asyncio.sleep(0))"
+        )
         for _ in range(2):
             project.call(
                 "do", "if sys.version_info < (3, 14): (l := asyncio.get_event_loop()).call_soon(id); l.close()"
@@ -86,6 +88,7 @@ def test_signal_handlers_and_the_event_loop_are_restored_and_variables_are_repor
             project.call("slow")
 
     assert "stays changed for later jobs state=environment variable TOKEN task=jobs.do" in worker.log
+    assert "state=recursion limit" in worker.log
     assert "hunter2" not in worker.log
 
 

@@ -167,7 +167,9 @@ class _Trial:
             raise UsageError(f"Queues of {NAMESPACE} have consumers at {broker.location}: another dibs chaos runs.")
         self._name = broker.capabilities.server
         self._purge()  # what was left by one that was cut off
-        self._screen.line(("dibs chaos: ", "1"), f"{plan.jobs} jobs, faults for {plan.seconds:g} s, {self._repeat()}")
+        self._screen.line(
+            ("dibs chaos: ", "1"), f"{plan.jobs} jobs, faults for {plan.seconds:g} s, --seed {plan.seed}"
+        )
         self._say(f"{broker.capabilities.server}, {broker.location}")
         self._say(f"{PRODUCERS} producers, {len(WORKERS)} workers; evidence and logs in {self._directory}")
 
@@ -347,9 +349,6 @@ class _Trial:
             screen.line(f"Left in the broker, empty: what is named {NAMESPACE}.*")
         if self._options.is_json:
             Screen(sys.stdout).line(msgspec.json.encode(report).decode())
-
-    def _repeat(self) -> str:
-        return f"--seed {self._plan.seed}"
 
 
 def _dead(broker: Broker, queue: str) -> Iterator[DeadLetter]:

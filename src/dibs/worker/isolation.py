@@ -10,6 +10,7 @@ that changes it. Changes by C extensions are therefore not seen.
 from __future__ import annotations
 
 import functools
+import logging
 import os
 import signal
 import socket
@@ -26,7 +27,7 @@ from dibs.exits import FORKS
 from dibs.worker.frames import WAKING
 from dibs.worker.greenlets import find_gevent
 from dibs.worker.joblog import SavedLogging
-from dibs.worker.streams import SavedStreams
+from dibs.worker.streams import SavedStreams, is_closed
 
 _RESTORED = "process state that a job changed was restored state=%s task=%s"
 _KEPT = "process state that a job changed stays changed for later jobs state=%s task=%s"
@@ -62,6 +63,8 @@ class Isolation:
         self._trace(signal, ("signal",), self._restore_handler, int)
         self._trace(signal, ("alarm", "setitimer"), self._cancel_timers, lambda _: "timer")
         self._trace(signal, ("pthread_sigmask",), self._restore_mask, lambda _: get_ident())
+        self._trace(sys, ("setrecursionlimit",), self._check_limits, lambda _: "limits")
+        self._trace(socket, ("setdefaulttimeout",), self._check_limits, lambda _: "limits")
 
     def save(self) -> None:
         """Take the present state as the one in which every job starts."""
@@ -84,8 +87,8 @@ class Isolation:
 
     def end(self, watch: object) -> None:
         """Clean up after a run, on the thread that it ran on."""
-        if "asyncio" in sys.modules:
-            self._restore_loop()
+        if "asyncio" in sys.modules and (slot := _loop_slot()) is not None:
+            self._restore_loop(slot)
         if not self._changes and self._look() == self._seen:
             del self.running[watch]
             return
@@ -97,12 +100,21 @@ class Isolation:
                 self._is_restoring = False
 
     def _look(self) -> tuple[object, ...]:
-        """Return the state that can be read without a system call."""
+        """Return the state that a job can change by assignment. This runs after every job, so it calls nothing."""
+        out, error, root = sys.stdout, sys.stderr, logging.root
+        try:
+            has_closed = out.closed or error.closed
+        except (AttributeError, ValueError):
+            has_closed = is_closed(out) or is_closed(error)
+        is_disabled = root.disabled or self._logging.probe.disabled
         return (
-            self._streams.look(),
-            self._logging.look(),
-            sys.getrecursionlimit(),
-            socket.getdefaulttimeout(),
+            out,
+            error,
+            has_closed,
+            [*root.handlers],
+            root.level,
+            root.manager.disable,
+            is_disabled,
             threading.get_ident,
         )
 
@@ -198,18 +210,18 @@ class Isolation:
             findings.append((_PATCHED, "threading"))
             if (gevent := find_gevent()) is not None:
                 gevent.get_hub()  # threads that create the first hub at the same time deadlock in its imports
-        before, self._limits = self._limits, (sys.getrecursionlimit(), socket.getdefaulttimeout())
-        for state, old, new in zip(("recursion limit", "default socket timeout"), before, self._limits, strict=True):
-            if old != new:
-                findings.append((_KEPT, state))
         self._seen = self._look()
         return findings
 
-    def _restore_loop(self) -> None:
+    def _check_limits(self, _: str) -> Findings:
+        before, self._limits = self._limits, (sys.getrecursionlimit(), socket.getdefaulttimeout())
+        states = zip(("recursion limit", "default socket timeout"), before, self._limits, strict=True)
+        return [(_KEPT, state) for state, old, new in states if old != new]
+
+    def _restore_loop(self, slot: Any) -> None:
         """Let `asyncio.get_event_loop()` work again after a job's `asyncio.run()` or `loop.close()`."""
-        slot = _loop_slot()
         loop = getattr(slot, "_loop", None)
-        if slot is not None and (loop is None or loop.is_closed()):
+        if getattr(slot, "_set_called", False) if loop is None else loop.is_closed():
             is_usable = self._loop is not None and get_ident() == self._main_thread and not self._loop.is_closed()
             vars(slot).update(_loop=self._loop if is_usable else None, _set_called=False)
 

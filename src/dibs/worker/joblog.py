@@ -78,15 +78,10 @@ class SavedLogging:
     def __init__(self) -> None:
         self._root = logging.getLogger()
         #: `dictConfig` disables all existing loggers by default; this one shows that it has.
-        self._probe = logging.getLogger("dibs.job")
+        self.probe = logging.getLogger("dibs.job")
         self._handlers, self._level = self._root.handlers.copy(), self._root.level
         self._disabled_level = self._root.manager.disable
         self._disabled = {logger for logger in _loggers(self._root) if logger.disabled}
-
-    def look(self) -> tuple[object, ...]:
-        """Return a value that changes with the configuration."""
-        root = self._root
-        return root.handlers.copy(), root.level, root.disabled, root.manager.disable, self._probe.disabled
 
     def reattach(self) -> None:
         """Put back the handler that keeps the jobs' logs, and all others if none is left."""
@@ -97,13 +92,16 @@ class SavedLogging:
 
     def restore(self) -> bool:
         """Enable the levels and loggers that were disabled, and tell whether there were any."""
-        root, before = self._root, self.look()
+        root = self._root
+        has_levels = root.level > self._level or root.manager.disable != self._disabled_level
+        disabled = [logger for logger in _loggers(root) if logger.disabled and logger not in self._disabled]
+        has_loggers = root in disabled or self.probe in disabled
         root.setLevel(min(root.level, self._level))
         logging.disable(self._disabled_level)
-        if root.disabled or self._probe.disabled:
-            for logger in _loggers(root):
-                logger.disabled = logger.disabled and logger in self._disabled
-        return self.look() != before
+        if has_loggers:  # a single disabled logger is the app's own choice
+            for logger in disabled:
+                logger.disabled = False
+        return has_levels or has_loggers
 
     def adopt(self) -> bool:
         """Accept new handlers and a lower level, and tell whether there are any."""

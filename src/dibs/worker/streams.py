@@ -14,7 +14,7 @@ _DESCRIPTORS = {"stdout": 1, "stderr": 2}
 
 def flush_each_line() -> None:
     """Make `print` appear at once. In a pipe, Python would hold back 8 KiB."""
-    if isinstance(sys.stdout, io.TextIOWrapper) and not _is_closed(sys.stdout):
+    if isinstance(sys.stdout, io.TextIOWrapper) and not is_closed(sys.stdout):
         sys.stdout.reconfigure(line_buffering=True)
 
 
@@ -28,14 +28,6 @@ class SavedStreams:
         # Without a stream, the worker was started with that descriptor closed, and it may now be another file's.
         self._copies = {number: os.dup(number) for name, number in _DESCRIPTORS.items() if self._streams[name]}
         os.register_at_fork(after_in_child=self._close)
-
-    def look(self) -> tuple[object, ...]:
-        """Return a value that changes when a stream is replaced or closed."""
-        out, error = sys.stdout, sys.stderr
-        try:
-            return out, error, out.closed, error.closed
-        except (AttributeError, ValueError):
-            return out, error, _is_closed(out), _is_closed(error)
 
     def restore(self) -> bool:
         """Put the saved streams back, and tell whether that was necessary."""
@@ -53,14 +45,14 @@ class SavedStreams:
     def reopen(self) -> None:
         """Replace the streams that are closed."""
         for name, saved in self._streams.items():
-            if _is_closed(saved):
+            if is_closed(saved):
                 self.restore_descriptors()
                 encoding, errors = getattr(saved, "encoding", None), getattr(saved, "errors", None)
                 self._streams[name] = os.fdopen(_DESCRIPTORS[name], "w", 1, encoding, errors, closefd=False)
                 for handler in logging.getLogger().handlers:
                     if vars(handler).get("stream") is saved:
                         vars(handler)["stream"] = self._streams[name]  # `setStream` would flush the closed one
-            if _is_closed(getattr(sys, name)):
+            if is_closed(getattr(sys, name)):
                 setattr(sys, name, self._streams[name])
                 self._was_reopened = True
 
@@ -77,7 +69,8 @@ class SavedStreams:
             os.close(self._copies.popitem()[1])
 
 
-def _is_closed(stream: Any) -> bool:
+def is_closed(stream: Any) -> bool:
+    """Tell whether a stream, which may be any object, can no longer be written to."""
     try:
         return getattr(stream, "closed", False) is True
     except ValueError:  # its buffer was detached
