@@ -92,6 +92,8 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
     argument: str
     wanted: str
     found: str
+    #: The type for `app.queue` that expects the queue as it is; None: there is none.
+    fitting_type: str | None = None
 
 
 class Denial(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,6 +139,8 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_fresh: bool = False
     #: What the server said when it took nothing more; None: it takes what is published.
     alarm: str | None = None
+    #: The queues that are down, silent or exclusive to another connection, each with the error.
+    unavailable: dict[str, str] = {}
     differences: list[Difference] = []
     denials: list[Denial] = []
     #: The delay levels that are missing below the highest one that is there.

@@ -25,7 +25,7 @@ def test_a_problem_is_told_with_why_and_what_mends_it(shell: Shell) -> None:
     ran = shell.dibs("doctor")
     elsewhere = shell.dibs("doctor", "--url", shell.env["DIBS_URL"], DIBS_URL="")
 
-    assert elsewhere.out == f"{ran.out}\nGive dibs' commands the same --url.\n"
+    assert elsewhere.out == f"{ran.out.rstrip()} --url sqlite:///queue.db\n"
     assert ran.code == 9
     assert ran.out.splitlines()[1:] == [
         "",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import shutil
 import signal
 import sqlite3
@@ -21,7 +22,7 @@ from dibs.doctor.finding import Finding
 from dibs.url import of_file
 from tests.doctor.looking import found, look
 from tests.rooted import as_root
-from tests.waiting import job, receive
+from tests.waiting import job, receive, until
 from tests.worlds_sqlite import Process, SqliteWorld
 
 
@@ -38,6 +39,12 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
 
 def findings(world: SqliteWorld, *, is_deep: bool = False) -> dict[str, Finding]:
     return found(look(world.url, is_deep=is_deep))
+
+
+def apply(line):
+    """Run a suggested command in a shell and return its output."""
+    line = line.removeprefix("sudo ") if os.geteuid() == 0 else line
+    return subprocess.run(["bash", "-c", line], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def test_nothing_is_wrong_with_a_healthy_database(world: SqliteWorld) -> None:
@@ -128,6 +135,8 @@ def test_what_a_migration_left_behind_is_a_note(world: SqliteWorld) -> None:
     note = findings(world)["old-copy"]
 
     assert (note.severity, note.mend) == ("note", f"rm {copy}")
+    apply(note.mend)
+    assert findings(world) == {}
 
 
 def test_a_network_file_system_is_a_problem(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,7 +193,10 @@ def test_a_transaction_that_keeps_the_wal_from_being_emptied_is_named(world: Sql
             producer.send([job("big", bytes(1024 * 1024)) for _ in range(8)])
 
         told = findings(world)["wal-grows"]
+        assert str(reader.pid) in apply(told.mend)
 
+    producer.send([job("big", bytes(1024 * 1024)) for _ in range(8)])
+    until(lambda: "wal-grows" not in findings(world))
     assert told.severity == "warning"
     assert f"Process {reader.pid} " in told.what
 
@@ -202,7 +214,10 @@ def test_who_keeps_all_others_from_writing_is_named(world: SqliteWorld, is_stopp
             os.kill(process.pid, signal.SIGSTOP)
 
         told = findings(world)["locked"]
+        apply(told.mend)
+        assert "is stopped" not in findings(world)["locked"].what
 
+    assert "locked" not in findings(world)
     assert told.severity == "problem"
     assert told.what.startswith(f"Process {process.pid} has {world.path} locked")
     assert told.mend.split("  #")[0] == (f"kill -CONT {process.pid}" if is_stopped else f"ps -p {process.pid}")
@@ -237,6 +252,8 @@ def test_files_of_several_users_are_a_problem(world: SqliteWorld) -> None:
     assert told.severity == "problem"
     assert "12345" in told.what
     assert str(wal) in told.mend
+    apply(told.mend)
+    assert "file-access" not in findings(world)
 
 
 @pytest.mark.parametrize(("mode", "severity"), [(0o604, "note"), (0o606, "warning")])
@@ -246,6 +263,24 @@ def test_files_that_are_open_to_all_are_told(world: SqliteWorld, mode: int, seve
     told = findings(world)["open-to-all"]
 
     assert (told.severity, told.mend) == (severity, f"chmod o-rwx {world.path}")
+    apply(told.mend)
+    assert findings(world) == {}
+
+
+def test_a_file_that_its_owner_may_not_write_is_a_problem(world):
+    world.path.chmod(0o400)
+    # Without its capabilities, root obeys the permissions too.
+    doctor = ["setpriv", "--bounding-set=-all"] * (os.geteuid() == 0) + [sys.executable, "-m", "dibs", "doctor"]
+
+    def examine():
+        ran = subprocess.run([*doctor, "--json", "--url", world.url], stdout=subprocess.PIPE, check=False)
+        return [each["mend"] for each in json.loads(ran.stdout)["findings"] if each["name"] == "file-access"]
+
+    advice = examine()
+    apply("\n".join(advice))
+
+    assert f"chmod u+rwX {world.path}*" in advice
+    assert examine() == []
 
 
 def test_a_missing_run_directory_is_told_and_not_made(world: SqliteWorld) -> None:
@@ -282,6 +317,8 @@ def test_a_stopped_worker_that_holds_jobs_is_a_problem(world: SqliteWorld) -> No
         worker.stop()
 
         told = findings(world)["stopped-worker"]
+        apply(told.mend)
+        assert "stopped-worker" not in findings(world)
 
     assert (told.severity, told.mend) == ("problem", f"kill -CONT {worker.pid}")
     assert "holds 1 job" in told.what
@@ -305,7 +342,7 @@ def test_damage_is_found_by_a_deep_look(world: SqliteWorld) -> None:
     world.restart()
     with world.path.open("r+b") as file:
         file.seek(30 * 4096)
-        file.write(os.urandom(60 * 4096))
+        file.write(random.Random(0).randbytes(60 * 4096))
 
     assert "damaged" not in findings(world)
     told = findings(world, is_deep=True)["damaged"]

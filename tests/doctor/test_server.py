@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from dibs import Dibs
 from dibs.broker import Broker, Queue
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.topology import QUORUM
+from dibs.brokers.rabbitmq.topology import ARGUMENTS, QUORUM
 from dibs.doctor.finding import Finding
 from dibs.message import new_id
 from dibs.outcome import Dead
@@ -22,6 +23,8 @@ from tests.doctor.looking import found, look
 from tests.rabbit_node import Node
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
+
+pytestmark = pytest.mark.releases
 
 QUEUES = [Queue(name="a")]
 LEDGER = {
@@ -42,7 +45,9 @@ def rabbit(rabbit_node: Node) -> Iterator[RabbitWorld]:
 @pytest.fixture(scope="module")
 def managed_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """A node with the management API."""
-    with Node(tmp_path_factory.mktemp("managed"), has_management=True) as node:
+    with Node(
+        tmp_path_factory.mktemp("managed"), has_management=True, config="collect_statistics_interval = 500\n"
+    ) as node:
         node.start()
         yield node
 
@@ -98,18 +103,63 @@ def test_a_queue_of_plain_messages_in_their_form_is_as_it_should_be(rabbit: Rabb
     assert "other-form" not in found(look(rabbit.url, plain, namespace=rabbit.namespace))
 
 
-def test_a_delay_level_of_another_length_is_a_problem(rabbit: RabbitWorld) -> None:
-    rabbit.open().send([job("a", delay=3.0)])
-    assert "other-level" not in findings(rabbit)
+def run_rabbitmqctl(node, finding):
+    """Run the command that a finding suggests."""
+    node.ctl(*shlex.split(finding.mend.partition("rabbitmqctl ")[2], comments=True))
+
+
+@pytest.mark.parametrize("form", [*ARGUMENTS.values(), QUORUM], ids=[*ARGUMENTS, "0.1.0"])
+def test_the_suggested_line_of_code_removes_the_finding_of_another_form(rabbit, form):
+    with rabbit.channel() as channel:
+        channel.queue_declare(rabbit.stored("a"), durable=True, arguments=form)
+    app = Dibs(rabbit.url)
+    app.queue("a", type="classic" if form else "quorum")
+
+    told = found(look(rabbit.url, app.declared(), namespace=rabbit.namespace))["other-form"]
+    exec(told.mend.rpartition(": ")[2], {"app": app})
+
+    assert "other-form" not in found(look(rabbit.url, app.declared(), namespace=rabbit.namespace))
+
+
+@pytest.mark.parametrize(("name", "form"), [("a", {"x-max-length": 9}), ("a.dead", {"x-queue-type": "quorum"})])
+def test_a_form_that_no_line_of_code_expects_gets_only_the_command(rabbit, rabbit_node, name, form):
+    with rabbit.channel() as channel:
+        channel.queue_declare(rabbit.stored(name), durable=True, arguments=form)
+    rabbit.open().declare(QUEUES)
+
+    told = findings(rabbit)["other-form"]
+    run_rabbitmqctl(rabbit_node, told)
+    rabbit.open().declare(QUEUES)
+
+    assert "app.queue" not in told.mend
+    assert "other-form" not in findings(rabbit)
+
+
+def test_an_unavailable_queue_is_named_and_the_others_are_examined(rabbit):
+    rabbit.open().send([job("b")])
+    with rabbit.channel() as channel:
+        channel.queue_declare(rabbit.stored("a"), exclusive=True)
+
+        told = found(look(rabbit.url, [*QUEUES, Queue(name="b")], namespace=rabbit.namespace))
+
+    assert f"'{rabbit.stored('a')}' is exclusive" in told["queue-unavailable"].what
+    assert "queue 'b'" in told["nobody-consumes"].what
+    until(lambda: "queue-unavailable" not in findings(rabbit))
+
+
+def test_a_delay_level_of_another_length_is_a_problem(rabbit: RabbitWorld, rabbit_node: Node) -> None:
     level = rabbit.stored("dibs.delay.00")
     with rabbit.channel() as channel:
-        channel.queue_delete(level)
+        channel.exchange_declare(level, "topic", durable=True)
         channel.queue_declare(level, durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 60_000})
 
     told = findings(rabbit)["other-level"]
+    run_rabbitmqctl(rabbit_node, told)
+    rabbit.open().send([job("a", delay=3.0)])
 
     assert told.severity == "problem"
     assert level in told.what
+    assert "other-level" not in findings(rabbit)
 
 
 def test_a_delay_level_that_is_missing_is_a_problem(rabbit: RabbitWorld) -> None:
@@ -176,7 +226,7 @@ def test_a_stream_in_another_form_is_told_and_what_mends_it_does(
     broker.pause("a") if severity == "warning" else None
 
     told = findings(rabbit)["other-stream"]
-    rabbit_node.ctl(*shlex.split(told.mend, comments=True)[1:])
+    run_rabbitmqctl(rabbit_node, told)
     restarted = rabbit.open()
     restarted.send([job("a")])
     restarted.consume(["a"], limit=1)
@@ -232,7 +282,7 @@ def test_missing_rights_are_told_with_the_line_that_gives_them(
     name = f"u{new_id()[-8:]}"
     with rabbit_node.user(name, configure="^$", write="^$", read="^$") as url:
         told = findings(rabbit, url, may_declare=may_declare)["missing-rights"]
-        rabbit_node.ctl(*shlex.split(told.mend)[1:])
+        run_rabbitmqctl(rabbit_node, told)
 
         assert told.severity == "problem"
         assert f"write {rabbit.stored('dibs')}" in told.what
@@ -249,7 +299,7 @@ def test_that_a_login_may_not_ask_the_workers_is_told(rabbit: RabbitWorld, rabbi
     others = rf"^(?!{own}\.dibs\.(roll|reply)$).*$"
     with rabbit_node.user(name, configure=".*", write=others, read=others) as url:
         told = findings(rabbit, url)["missing-rights"]
-        rabbit_node.ctl(*shlex.split(told.mend)[1:])
+        run_rabbitmqctl(rabbit_node, told)
 
         for right in ("write", "read"):
             assert f"{right} {rabbit.stored('dibs.roll')}, {rabbit.stored('dibs.reply')}" in told.what
@@ -284,17 +334,17 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
     with closing(RabbitWorld(managed_node)) as world:
         with world.channel() as channel:
             channel.queue_declare(world.stored("a"), durable=True)
-        managed_node.ctl("eval", "application:set_env(rabbit, consumer_timeout, 60000).")
+        managed_node.eval("application:set_env(rabbit, consumer_timeout, 60000).")
         broker = world.open()
         consumer = broker.consume(["a"], limit=1)
         assert receive_nothing(consumer)
 
         until(lambda: "consumer-timeout" in findings(world), within=30)  # what it tells is some seconds old
         told = findings(world)["consumer-timeout"]
-        managed_node.ctl(*shlex.split(told.mend, comments=True)[1:])
-        has_told = told.severity == "warning"
-        until(lambda: not has_told or "consumer-timeout" not in findings(world), within=30)
-        managed_node.ctl("eval", "application:set_env(rabbit, consumer_timeout, 1800000).")
+        if told.severity == "warning":
+            run_rabbitmqctl(managed_node, told)
+            until(lambda: "consumer-timeout" not in findings(world))
+        managed_node.eval("application:set_env(rabbit, consumer_timeout, 1800000).")
 
         if broker.capabilities.server.startswith("RabbitMQ 3."):
             assert (told.severity, "It does not say so to programs" in told.what) == ("note", True)
@@ -310,7 +360,7 @@ def test_policies_that_drop_and_alarms_are_read_from_the_management_api(managed_
 
         until(lambda: "dropping-policy" in findings(world))  # what it tells is some seconds old
         told = findings(world)
-        managed_node.ctl("clear_policy", "short")
+        run_rabbitmqctl(managed_node, told["dropping-policy"])
         until(lambda: "dropping-policy" not in findings(world))
         with managed_node.alarm():
             alarm = findings(world)["alarm"]

@@ -88,7 +88,7 @@ def test_a_file_of_another_user_is_not_taken_away_from_him() -> None:
 
     (told,) = diagnose(msgspec.structs.replace(scene(), facts=Facts(location="/srv/dibs.db", server="", store=store)))
 
-    assert (told.name, told.mend.split("  #")[0]) == ("file-access", f"sudo -u '#{file.owner}' dibs doctor")
+    assert (told.name, told.mend.split("  #")[0]) == ("file-access", f"run dibs as user {file.owner}, who owns it")
 
 
 def test_a_server_that_is_too_old_is_a_problem() -> None:
@@ -173,6 +173,18 @@ def test_a_policy_of_all_queues_is_told_once_and_cleared_as_what_it_is() -> None
     assert "'ours' applies to mail, dibs.dead, dibs.delay.00 and 19 more: " in ours.what
     assert ours.mend.startswith("rabbitmqctl clear_policy -p / ours  # ")
     assert theirs.mend.startswith("rabbitmqctl clear_operator_policy -p / theirs  # ")
+
+
+@pytest.mark.parametrize(
+    ("version", "limit", "is_told"),
+    [("4.2.5", 5, True), ("4.2.5", 2**31 - 1, False), ("4.2.5", -1, False), ("3.10.8", -1, True)],
+)
+def test_a_policy_that_lifts_the_delivery_limit_is_not_a_problem(version, limit, is_told):
+    policy = PolicyFacts(name="p", queue="mail", definition={"delivery-limit": limit})
+
+    told = names(scene(a_server(version=version, management=ManagementFacts(policies=[policy]))))
+
+    assert ("dropping-policy" in told) == is_told
 
 
 def test_of_many_workers_of_another_version_some_are_named() -> None:

@@ -47,8 +47,8 @@ def run(options: argparse.Namespace) -> int:
         print_json(_as_json(scene, findings))
     else:
         _show(scene, findings)
-        if findings and options.url is not None:
-            print("\nGive dibs' commands the same --url.")
+        if any(":***@" in finding.mend for finding in findings):
+            print("\nReplace *** with the password, or set DIBS_URL and leave --url out.")
     return _SICK if any(finding.severity == "problem" for finding in findings) else 0
 
 
@@ -80,6 +80,7 @@ def _examine(options: argparse.Namespace) -> Scene:
             tasks=set(app.tasks) if options.app else None,
             version=VERSION,
             app=options.app,
+            url=options.url,
             may_declare=app.may_declare,
             is_deep=options.deep,
         )

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Iterator
 
+from dibs.commands import command
 from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene, waits_since
 
@@ -25,14 +25,13 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
     served = {queue for worker in scene.workers for queue in worker.queues}
     for queue in scene.queues:
         waiting = queue.ready + (queue.delayed or 0)
-        name = shlex.quote(queue.name)
         if queue.is_paused and waiting:
             yield Finding(
                 name="paused",
                 severity="warning",
                 what=f"Queue {queue.name!r} is paused; {count(waiting, 'job')} in it.",
                 why="Nothing of it is started until it is resumed.",
-                mend=f"dibs resume {name}",
+                mend=scene.command("resume", queue.name),
             )
         elif queue.ready and not queue.consumers and queue.name not in served:
             yield Finding(
@@ -40,7 +39,7 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
                 severity="problem",
                 what=f"{count(queue.ready, 'job')} ready in queue {queue.name!r}, and nobody consumes it.",
                 why="They are not started before a worker of that queue is.",
-                mend=f"dibs worker {scene.app} -q {name}",
+                mend=scene.worker_command(queue.name),
             )
 
 
@@ -57,9 +56,9 @@ def _unknown(scene: Scene) -> Iterator[Finding]:
             what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there knows it"
             + (" (nor does the app)." if scene.tasks is not None and not is_ours else "."),
             why="Such a job is put off for an hour, and is dead then.",
-            mend=f"dibs worker {scene.app} -q {shlex.quote(queue)}"
+            mend=scene.worker_command(queue)
             if is_ours
-            else f"dibs worker module:app -q {shlex.quote(queue)}  # with the app that has {task!r}",
+            else command("worker", "module:app", q=queue, url=scene.url) + "  # with the app that has this task",
         )
 
 
@@ -89,5 +88,5 @@ def _overdue(scene: Scene) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(number, 'delayed job')} of queue {queue!r} over a minute late, and the queue is empty.",
             why="Their delay has not ended, or they are in the hands of a worker that does not say so.",
-            mend="dibs workers; dibs dead list dibs  # then look at the queues dibs.delay.… in the server",
+            mend="check that the workers of this queue respond, and look at the queues dibs.delay.* in the server",
         )

@@ -41,5 +41,5 @@ def _skew(what: str) -> Finding:
         severity="warning",
         what=what,
         why="Delays, expires= and the times in the ledger go by the clocks of the day.",
-        mend="timedatectl set-ntp true  # on each machine",
+        mend="synchronize the clock of each machine with NTP",
     )

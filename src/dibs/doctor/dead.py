@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import Counter
 from collections.abc import Iterator
 
@@ -23,30 +22,33 @@ def check(scene: Scene) -> Iterator[Finding]:
         (reason, task, queue), most = Counter(
             (job.reason or "unknown", job.task or "plain messages", job.queue) for job in now
         ).most_common(1)[0]
-        which = f"{shlex.quote(queue)} --reason {shlex.quote(reason)} --newer 1h"
         yield Finding(
             name="dead-letters-grow",
             severity="warning",
             what=f"{len(now)}{' or more' if is_cut else ''} jobs died in the last hour, "
             f"{'' if is_cut else f'{before} in the hour before; '}{most} of them of {task} ({reason}).",
             why="Something has changed: a bug that was rolled out, or a service that is down.",
-            mend=f"dibs dead list {which}  # its cause mended: dibs dead replay -q {which}",
+            mend=_inspect_and_replay(scene, queue, reason=reason, newer="1h"),
         )
     else:
         yield from _letters(scene)
     yield from _crashes(scene)
 
 
+def _inspect_and_replay(scene: Scene, queue: str, **filters: str) -> str:
+    replay = scene.command("dead replay", all=not filters, q=queue, **filters)
+    return f"{scene.command('dead list', queue, **filters)}  # fix the cause, then: {replay}"
+
+
 def _letters(scene: Scene) -> Iterator[Finding]:
     for queue in scene.queues:
         if queue.dead:
-            name = shlex.quote(queue.name)
             yield Finding(
                 name="dead-letters",
                 severity="note",
                 what=f"{count(queue.dead, 'dead letter')} in queue {queue.name!r}.",
                 why="They were set aside, and wait for somebody to decide.",
-                mend=f"dibs dead list {name}  # then dibs dead replay --all -q {name}, or drop",
+                mend=_inspect_and_replay(scene, queue.name),
             )
 
 
@@ -59,5 +61,5 @@ def _crashes(scene: Scene) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(guilty), 'job')} killed an executor: {tasks}.",
             why="It ran out of memory, or called something that crashes. After three times such a job is dead.",
-            mend=f"dibs job {shlex.quote(next(iter(guilty)))}  # shows the signal and the memory in use",
+            mend=scene.command("job", next(iter(guilty))) + "  # shows the signal and the memory in use",
         )

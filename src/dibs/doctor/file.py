@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterator
 
+from dibs.commands import shell
 from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene
 from dibs.facts import StoreFacts
@@ -50,10 +50,10 @@ def check(scene: Scene) -> Iterator[Finding]:
 def _mend(scene: Scene, store: StoreFacts) -> str:
     """Return what mends a file that is of no use as it is."""
     if store.is_missing:
-        return f"dibs worker {scene.app}  # makes it; or set DIBS_URL to the file that is meant"
+        return f"{scene.worker_command()}  # makes it; or set DIBS_URL to the file that is meant"
     if store.is_damaged and not store.damage:
-        return "dibs doctor --deep  # says what is damaged, and how to save the rest"
-    return "do what is said above; then dibs doctor again"
+        return scene.command("doctor", deep=True) + "  # says what is damaged, and how to save the rest"
+    return "fix this error"
 
 
 def _place(store: StoreFacts) -> Iterator[Finding]:
@@ -73,7 +73,7 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             severity="problem" if is_full else "warning",
             what=f"{store.free_bytes // _MIB} MiB are free where {store.path} is.",
             why="When nothing is left, enqueue raises, and workers keep their outcomes in memory.",
-            mend=f"df -h {_quoted(store.path)}  # then make room; all goes on by itself",
+            mend="free some space on that disk; dibs then continues by itself",
         )
 
 
@@ -81,14 +81,13 @@ def _schema(scene: Scene, store: StoreFacts) -> Iterator[Finding]:
     if store.trouble is not None or store.schema == store.known_schema:
         return
     if store.schema is None:
-        # A path is absolute, so there are four slashes.
-        shared = f" --url {_quoted(f'{of_file(store.path)}?share=1')}" * bool(store.other_tables)
+        shared = f"{of_file(store.path)}?share=1" if store.other_tables else None
         yield Finding(
             name="no-tables",
             severity="problem",
             what=f"{store.path} has none of dibs' tables.",
             why="No job was ever handed over there: another file may be meant.",
-            mend=f"dibs worker {scene.app}{shared}  # makes them; or set DIBS_URL to the file that is meant",
+            mend=f"{scene.worker_command(url=shared)}  # makes them; or set DIBS_URL to the file that is meant",
         )
     elif store.schema < store.known_schema:
         yield Finding(
@@ -116,20 +115,20 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
         if not each.is_usable:
             yield _access(
                 f"This user may not read and write {each.path}.",
-                f"chmod u+rwX {_quoted(each.path)}"
+                f"chmod u+rwX {shell(each.path)}*"  # SQLite creates -wal and -shm with the mode of the database
                 if each.owner == os.geteuid()
-                else f"sudo -u '#{each.owner}' dibs doctor  # it is that user's",
+                else f"run dibs as user {each.owner}, who owns it",
             )
         elif each.owner != database.owner:
             yield _access(
                 f"{each.path} belongs to user {each.owner}, the database to user {database.owner}.",
-                f"sudo chown {database.owner}: {_quoted(each.path)}  # and run all programs as one user",
+                f"sudo chown {database.owner} {shell(each.path)}  # and run all programs as one user",
             )
     # That everybody may enter a directory says nothing where its files are closed.
     is_open = [each for each in store.files if each.mode & 0o006 and each.path != store.run_directory]
     if is_open:
         is_written = any(each.mode & 0o002 for each in is_open)
-        paths = " ".join(_quoted(each.path) for each in is_open)
+        paths = " ".join(shell(each.path) for each in is_open)
         yield Finding(
             name="open-to-all",
             severity="warning" if is_written else "note",
@@ -152,7 +151,7 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
             severity="note",
             what=f"{copy} is the database as it was before a newer dibs changed its form.",
             why="It is needed only to go back to the older dibs.",
-            mend=f"rm {_quoted(copy)}",
+            mend=f"rm {shell(copy)}",
         )
 
 
@@ -190,7 +189,7 @@ def _wal(store: StoreFacts) -> Iterator[Finding]:
             severity="warning",
             what=f"{(store.wal_backlog_bytes or 0) // _MIB} MiB of the WAL are not in the database yet.{who}",
             why="A transaction that stays open keeps the WAL from being emptied: it grows, and reading slows down.",
-            mend=(f"ps -p {pids.replace(' ', '')}" if pids else f"lsof {_quoted(store.path)}")
+            mend=(f"ps -p {pids.replace(' ', '')}" if pids else f"lsof {shell(store.path)}")
             + "  # shows who that is: end it, or its transaction",
         )
     version = tuple(int(part) for part in store.sqlite.split("."))
@@ -215,7 +214,7 @@ def _workers(store: StoreFacts) -> Iterator[Finding]:
                 severity="problem" if worker.held else "warning",
                 what=f"Nobody can tell whether {who} lives: {worker.lock} is missing, another one or closed to us.",
                 why=f"{count(worker.held, 'job')} that it holds stay with it until it ends in order.",
-                mend=f"if it is dead: sqlite3 {_quoted(store.path)} {_OVER.format(worker.id)}",
+                mend=f"if it is dead: sqlite3 {shell(store.path)} {_OVER.format(worker.id)}",
             )
         elif worker.is_stopped:
             yield Finding(
@@ -234,7 +233,7 @@ def _rows(store: StoreFacts) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(store.strange_rows, 'row')} of dibs_jobs in a state that there is not.",
             why="Another program has written them: they are never run.",
-            mend=f"sqlite3 {_quoted(store.path)} {_STRANGE}  # has them run",
+            mend=f"sqlite3 {shell(store.path)} {_STRANGE}  # has them run",
         )
     if store.damage:
         yield Finding(
@@ -242,10 +241,6 @@ def _rows(store: StoreFacts) -> Iterator[Finding]:
             severity="problem",
             what=f"{store.path} is damaged: {'; '.join(store.damage)[:300]}",
             why="What stands in the damaged part can't be read, and may be lost.",
-            mend=f"sqlite3 {_quoted(store.path)} .dump | {_GO_ON} | sqlite3 {_quoted(store.path + '.saved')}"
+            mend=f"sqlite3 {shell(store.path)} .dump | {_GO_ON} | sqlite3 {shell(store.path + '.saved')}"
             "  # stop everything and keep a copy before; put what was saved in its place then",
         )
-
-
-def _quoted(path: str) -> str:
-    return shlex.quote(path)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Literal
 
 import msgspec
 
+from dibs.commands import shell
 from dibs.facts import ServerFacts
 
 #: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": to be known.
@@ -29,7 +29,7 @@ def delete_queue(server: ServerFacts, name: str, *, is_empty: bool = False) -> s
         is_empty: have the server see to it that the queue is; quorum queues and streams can't.
     """
     guard = ["--if-empty"] * is_empty
-    return shlex.join(["rabbitmqctl", "delete_queue", *guard, "-p", server.virtual_host, name])
+    return shell("rabbitmqctl", "delete_queue", *guard, "-p", server.virtual_host, name)
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):

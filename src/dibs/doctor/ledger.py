@@ -34,7 +34,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             severity="note",
             what=f"{read:,} of {total:,} records of the ledger were read; the rest takes longer than a look may.",
             why="So nothing was said of jobs: tasks that nobody knows, dead letters, clocks.",
-            mend="dibs jobs; dibs doctor  # the first reads all of it",
+            mend=scene.command("jobs") + "  # reads all of it",
         )
     if scene.backlog.is_cut:
         yield Finding(
@@ -43,7 +43,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             what=f"{sum(scene.backlog.counts.values()):,} jobs that wait were counted by their tasks; the rest takes "
             "longer than a look may.",
             why="So tasks that no worker knows may be missing here.",
-            mend="dibs jobs --state ready --task NAME  # lists those of one task",
+            mend="examine again when the workers have caught up",
         )
     for trouble in scene.troubles:
         yield Finding(
@@ -51,7 +51,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             severity="warning",
             what=trouble,
             why="So a part of the examination was left out.",
-            mend="mend what is said, or ask with another login; then dibs doctor again",
+            mend="fix this error, or use another login",
         )
 
 
@@ -67,7 +67,7 @@ def _other(difference: Difference, server: ServerFacts) -> Finding:
             mend=anew,
         )
     option = _OPTIONS.get(difference.argument)
-    others = "" if is_control or option is None else f" Or have every URL say the same: {option}=…"
+    others = "" if is_control or option is None else f" Or set {option} to its value in every URL."
     return Finding(
         name="other-stream",
         severity="warning",

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator
 
+from dibs.commands import shell
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene
 from dibs.facts import Denial, ServerFacts
@@ -57,5 +57,4 @@ def _line(scene: Scene, server: ServerFacts) -> str:
             f"^{dibs}(\\.ledger|\\.control|\\.delay\\..*|\\.reply.*|\\.roll.*|\\.lease\\..*)?$",
             f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*))$",
         ]
-    words = ["rabbitmqctl", "set_permissions", "-p", server.virtual_host, server.user, *patterns]
-    return shlex.join(words)
+    return shell("rabbitmqctl", "set_permissions", "-p", server.virtual_host, server.user, *patterns)

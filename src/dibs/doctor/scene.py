@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from dibs.broker import Broker, Queue, QueueInfo
+from dibs.commands import command
 from dibs.errors import BrokerError
 from dibs.facts import Facts
 from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
@@ -37,8 +38,9 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     now: int
     #: Of the dibs that looks.
     version: str
-    #: The app, as commands name it.
-    app: str = "module:app"
+    #: The app and the URL as the user gave them; suggested commands repeat them.
+    app: str | None = None
+    url: str | None = None
     #: The tasks of the app; None: none was named.
     tasks: frozenset[str] | None = None
     #: Queues that the app, or the user, names.
@@ -62,6 +64,14 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     #: How much of the ledger was read before that took too long, and how much there is.
     unread: tuple[int, int] | None = None
 
+    def command(self, name: str, /, *arguments: object, **options: object) -> str:
+        """Return a command of dibs for the broker that was examined."""
+        return command(name, *arguments, **options, app=self.app, url=self.url)
+
+    def worker_command(self, queue: str | None = None, *, url: str | None = None) -> str:
+        """Return the command that starts a worker of the app."""
+        return command("worker", self.app or "module:app", q=queue, url=url or self.url)
+
 
 def gather(
     broker: Broker,
@@ -70,6 +80,7 @@ def gather(
     tasks: Collection[str] | None,
     version: str,
     app: str | None = None,
+    url: str | None = None,
     may_declare: bool = True,
     is_deep: bool = False,
 ) -> Scene:
@@ -80,7 +91,7 @@ def gather(
         queues: that the app, or the user, names.
         tasks: of the app; None: none was named.
         version: of this dibs.
-        app: as commands name it; None: none was named.
+        app, url: as the user gave them, if at all.
         may_declare: whether the app makes queues by itself.
         is_deep: look for as long as it takes.
 
@@ -92,7 +103,8 @@ def gather(
         facts=facts,
         now=time.time_ns() // 1_000_000,
         version=version,
-        app=app or "module:app",
+        app=app,
+        url=url,
         tasks=None if tasks is None else frozenset(tasks),
         named=frozenset(queue.name for queue in queues),
         may_declare=may_declare,

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
+from dibs.commands import shell
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene
 from dibs.facts import PolicyFacts, ServerFacts
@@ -18,6 +18,8 @@ _RAISE_LIMIT = (
     "rabbitmqctl eval 'application:set_env(rabbit, consumer_timeout, 31536000000).'"
     "  # and consumer_timeout = 31536000000 in rabbitmq.conf, for when the server is restarted"
 )
+#: A number of deliveries, or of ms (11 days), that counts as no limit.
+_UNREACHABLE = 10**9
 _COLUMNS = ("name", "arguments", "effective_policy_definition")
 #: So many of the queues that a policy applies to are named.
 _NAMED = 3
@@ -45,7 +47,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             severity="problem",
             what=f"The server takes nothing from producers: {'; '.join(alarms)}.",
             why="enqueue waits, then raises BrokerBusy. Workers go on with what is there.",
-            mend="rabbitmq-diagnostics alarms  # on the server; then give it memory or disk",
+            mend="give the server more memory or disk space",
         )
     yield from _version(server)
     if server.management is not None:
@@ -71,7 +73,7 @@ def _version(server: ServerFacts) -> Iterator[Finding]:
             "unless it was set. It does not say so to programs.",
             why="Workers renew their hold on such a job every 20 minutes, which takes the right to declare "
             "dibs.lease.* and write to it. A limit below that has each worker lose a job once, which runs twice.",
-            mend=f"{_RAISE_LIMIT}; or use RabbitMQ 3.12 or later",
+            mend="upgrade to RabbitMQ 3.12 or later; until then, keep consumer_timeout above 22 minutes",
         )
 
 
@@ -87,8 +89,15 @@ def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]
                 why="Workers renew their hold every 20 minutes until they know better: each loses a job once, and it "
                 "runs twice.",
                 mend=f"{_RAISE_LIMIT}; or, where a policy or an argument of the queue says it, take it away there: "
-                + shlex.join(["rabbitmqctl", "list_queues", "-p", server.virtual_host, *_COLUMNS]),
+                + shell("rabbitmqctl", "list_queues", "-p", server.virtual_host, *_COLUMNS),
             )
+
+
+def _lifts_limit(key: str, value: str | int, server: ServerFacts) -> bool:
+    """Tell whether a policy sets a limit so high that it protects jobs, as the guide recommends."""
+    if key not in {"delivery-limit", "consumer-timeout"} or not isinstance(value, int):
+        return False
+    return value >= _UNREACHABLE or (value < 0 and not server.version.startswith("3."))
 
 
 def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[Finding]:
@@ -96,7 +105,11 @@ def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[
     harmed: dict[tuple[str, str, str], list[str]] = {}
     own = f"{server.prefix}dibs."
     for policy in sorted(policies, key=lambda policy: policy.queue.startswith(own)):  # the user's queues first
-        harm = [text.format(policy.definition[key]) for key, text in _DROPPING.items() if key in policy.definition]
+        harm = [
+            _DROPPING[key].format(value)
+            for key, value in policy.definition.items()
+            if key in _DROPPING and not _lifts_limit(key, value, server)
+        ]
         if harm:
             kind = "operator_policy" if policy.is_operators else "policy"
             harmed.setdefault((kind, policy.name, "; ".join(harm)), []).append(policy.queue)
@@ -107,6 +120,6 @@ def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[
             severity="problem",
             what=f"Policy {name!r} applies to {', '.join(queues[:_NAMED])}{more}: {harms}.",
             why="What the server drops is lost: neither dibs nor a producer is told.",
-            mend=f"rabbitmqctl clear_{kind} -p {shlex.quote(server.virtual_host)} {shlex.quote(name)}"
-            "  # or give it a pattern that leaves dibs' queues out",
+            mend=shell("rabbitmqctl", f"clear_{kind}", "-p", server.virtual_host, name)
+            + "  # or give it a pattern that leaves these queues out",
         )

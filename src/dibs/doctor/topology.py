@@ -7,16 +7,15 @@ from collections.abc import Iterator
 from dibs.doctor.finding import Finding, count, delete_queue
 from dibs.doctor.scene import Scene
 from dibs.facts import Difference, ServerFacts
+from dibs.names import DEAD_SUFFIX
 
 #: What a queue lacks that has another value of an argument.
 _LACKS = {
-    "x-queue-type": "It is on one node, a crash of its worker is not counted, and the server's limit on running "
-    "times holds.",
-    "x-delivery-limit": "The server drops a job after so many returns, 20 from RabbitMQ 4.0 on where none is set; "
-    "looking at dead letters counts.",
+    "x-delivery-limit": "The server drops a job after that many deliveries; from RabbitMQ 4.0 on the default is 20.",
     "durable": "It and what is in it end with the server.",
 }
-_ELSE = "dibs uses it as it is, without what that argument is for."
+_CLASSIC = "It is on one node, a crash of its worker is not counted, and the server's limit on running times holds."
+_ELSE = "dibs uses it as it is, but would declare it differently on a new server."
 
 
 def check(scene: Scene) -> Iterator[Finding]:
@@ -24,6 +23,14 @@ def check(scene: Scene) -> Iterator[Finding]:
     server = scene.facts.rabbitmq
     if server is None:
         return
+    for error in server.unavailable.values():
+        yield Finding(
+            name="queue-unavailable",
+            severity="problem",
+            what=error,
+            why="Its jobs can be neither enqueued nor run. The other queues are not affected.",
+            mend="start its node, or close the connection that holds it; dibs then uses it again",
+        )
     for difference in server.differences:
         is_level = difference.name.startswith(f"{server.prefix}dibs.delay.")
         yield _level(difference, server) if is_level else _form(difference, server)
@@ -42,7 +49,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             what=f"{count(server.lost, 'delayed job')} found no queue: it was deleted meanwhile, or "
             "not yet back when the server had been killed.",
             why="They are in dibs.dead, and nobody runs them.",
-            mend="dibs dead replay --all -q dibs  # makes the queue anew; dibs dead list dibs shows them",
+            mend=scene.command("dead replay", all=True, q="dibs") + "  # declares the queue again",
         )
 
 
@@ -59,14 +66,20 @@ def _level(difference: Difference, server: ServerFacts) -> Finding:
 
 
 def _form(difference: Difference, server: ServerFacts) -> Finding:
-    is_classic = difference.argument == "x-queue-type" and difference.found == "classic"
+    is_classic = difference.fitting_type == "classic" or difference.found == "classic"
+    empty = "replay or drop its dead letters" if difference.name.endswith(DEAD_SUFFIX) else "let workers empty it"
+    mend = (
+        f"{empty}, stop the workers, then {delete_queue(server, difference.name, is_empty=is_classic)}"
+        "  # dibs declares it again"
+    )
+    if difference.fitting_type is not None:
+        queue = difference.name.removeprefix(server.prefix)
+        mend += f". Or keep it, and add to the app: app.queue({queue!r}, type={difference.fitting_type!r})"
     return Finding(
         name="other-form",
         severity="warning",
         what=f"Queue {difference.name!r} has {difference.argument}={difference.found!r}, where dibs would give it "
         f"{difference.wanted!r}.",
-        why=_LACKS.get(difference.argument, _ELSE),
-        mend=f"let workers empty it and stop them, then {delete_queue(server, difference.name, is_empty=is_classic)}"
-        "  # it is made anew. Or keep it, and say so in the app: "
-        f"app.queue({difference.name.removeprefix(server.prefix)!r}, type='classic')",
+        why=_CLASSIC if is_classic else _LACKS.get(difference.argument, _ELSE),
+        mend=mend,
     )

@@ -34,5 +34,5 @@ def check(scene: Scene) -> Iterator[Finding]:
                 severity="note",
                 what=f"Somebody consumes queue {queue.name!r}, and is no worker that says how it is.",
                 why="It is another program, or a worker that hangs, is stopped or was started a moment ago.",
-                mend="dibs workers  # on each machine that should run one",
+                mend="if it should be a worker of dibs, restart it",
             )

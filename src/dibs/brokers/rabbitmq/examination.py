@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
 from pika import exceptions
 
 from dibs.broker import Queue
@@ -20,13 +21,16 @@ from dibs.brokers.rabbitmq import faults, fields, login
 from dibs.brokers.rabbitmq.channel import Channel, Connection, Letter
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.link import Link
-from dibs.brokers.rabbitmq.topology import LEVELS, QUORUM, Names, level_arguments
-from dibs.errors import AccessRefused
+from dibs.brokers.rabbitmq.probe import Probe, ask_each
+from dibs.brokers.rabbitmq.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
+from dibs.errors import AccessRefused, BrokerUnavailable
 from dibs.facts import Denial, Difference, Right, ServerFacts
 from dibs.url import Address
 
 #: Seconds that the server may take to say that it takes a message, or why not.
 _ALARM_TIMEOUT = 3.0
+#: Seconds for all questions, once the server has answered: they take dozens of round trips.
+_LONGEST = 60.0
 #: The server refuses both, behind its look at the rights: a queue is not made, nothing is consumed.
 _NO_QUEUE = {"x-expires": 0}
 _NO_CONSUMER = {"x-priority": "none"}
@@ -34,11 +38,10 @@ _DIFFERENCE = re.compile(r"inequivalent arg '([^']+)' for .*?: received (.*?) bu
 
 
 class _Reply(NamedTuple):
-    """What the server said to one method: a refusal, or an answer."""
+    """What the server said to one method: a refusal, or code 0."""
 
     code: int
     text: str
-    answer: Any = None
 
 
 class Examination:
@@ -68,7 +71,8 @@ class Examination:
         """
         link = Link(self._address, "doctor", self)
         try:
-            return link.run(self._look, timeout, "being examined")
+            link.run(Channel.open, timeout, "being examined")
+            return link.run(self._look, _LONGEST, "being examined")
         finally:
             link.close()
 
@@ -85,47 +89,54 @@ class Examination:
 
     async def _look(self, connection: Connection) -> ServerFacts:
         names = self._names
-        has_exchange, has_ledger, has_control, has_reply, has_roll, lost = await asyncio.gather(
-            _has_exchange(connection, names.exchange),
-            _has_queue(connection, names.ledger),
-            _has_queue(connection, names.control),
-            _has_exchange(connection, names.reply),
-            _has_exchange(connection, names.roll),
-            _try(connection, "queue_declare", queue=names.lost_queue, passive=True),
+        depths, unavailable = await self._survey(connection)
+        has_exchange, has_reply, has_roll = await asyncio.gather(
+            *(_has_exchange(connection, name) for name in (names.exchange, names.reply, names.roll))
         )
-        found = {names.ledger: has_ledger, names.control: has_control}
-        streams = [name for name in self._streams if found[name]]
-        there = [queue for queue in self._queues if await _has_queue(connection, names.stored(queue.name))]
-        is_fresh = not (has_exchange or there or has_ledger or has_control)
+        streams = [name for name in self._streams if name in depths]
+        there = [queue for queue in self._queues if names.stored(queue.name) in depths]
+        is_fresh = not (has_exchange or depths or unavailable)
         ways = {names.roll: has_roll, names.reply: has_reply}
         denials = await self._denials(connection, there, streams, [way for way in ways if ways[way]])
-        differences = await asyncio.gather(*(self._compare(connection, queue) for queue in there))
+        differences = await asyncio.gather(*(self._compare(connection, queue, depths) for queue in there))
         other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
-        missing_levels, other_levels = await self._levels(connection)
+        missing_levels, other_levels = await self._levels(connection, depths, unavailable)
         return ServerFacts(
             version=str((connection.server_properties or {}).get("version", "0")),
             user=login.credentials(self._address)[0],
             virtual_host=self._address.path or "/",
             prefix=names.exchange.removesuffix("dibs"),
             is_fresh=is_fresh,
+            unavailable=unavailable,
             differences=[each for pair in differences for each in pair] + other_levels,
             denials=denials,
             missing_levels=missing_levels,
-            lost=0 if lost.answer is None else int(lost.answer.message_count),
-            missing_streams=[name for name in self._streams if name not in streams],
+            lost=depths.get(names.lost_queue, 0),
+            missing_streams=[name for name in self._streams if name not in streams and name not in unavailable],
             other_streams=[each for each in other_streams if each is not None],
             has_ledger=names.ledger in streams,
             missing_exchanges=[way for way in ways if not ways[way]],
             alarm=await _alarm(connection, names.exchange if has_exchange else "amq.direct"),  # last: it may block
         )
 
-    async def _compare(self, connection: Connection, queue: Queue) -> list[Difference]:
+    async def _survey(self, connection: Connection) -> tuple[dict[str, int], dict[str, str]]:
+        """Return the number of messages in each queue that exists, and the error of each one that is unavailable."""
+        names = self._names
+        asked = [name for queue in self._queues for name in _pair(names, queue)]
+        asked += [names.ledger, names.control, names.lost_queue, *map(names.level, range(LEVELS))]
+        depths, unavailable = {}, {}
+        for name, answer in (await ask_each(asked, partial(Probe().depth, connection))).items():
+            if isinstance(answer, BrokerUnavailable):
+                unavailable[name] = str(answer)
+            elif answer is not None:  # a login that may not ask (from 4.3 on) assumes that the queue exists
+                depths[name] = answer[0] if isinstance(answer, tuple) else 0
+        return depths, unavailable
+
+    async def _compare(self, connection: Connection, queue: Queue, existing: Collection[str]) -> list[Difference]:
         """Declare a queue that is there as dibs would, and its dead letters: the server says what differs."""
-        stored = self._names.stored(queue.name)
-        arguments = {} if queue.type == "classic" else QUORUM
-        found = [await _difference(connection, stored, arguments)]
-        dead = self._names.dead(queue.name)
-        if await _has_queue(connection, dead):
+        stored, dead = _pair(self._names, queue)
+        found = [await _work_queue_difference(connection, stored, queue.type)]
+        if dead in existing:
             found.append(await _difference(connection, dead, QUORUM))
         return [each for each in found if each is not None]
 
@@ -144,10 +155,14 @@ class Examination:
             asked += [_denial(connection, "write", exchange), _denial_to_bind(connection, exchange, names.exchange)]
         return [denial for denial in await asyncio.gather(*asked) if denial is not None]
 
-    async def _levels(self, connection: Connection) -> tuple[list[str], list[Difference]]:
+    async def _levels(
+        self, connection: Connection, existing: Collection[str], unavailable: Collection[str]
+    ) -> tuple[list[str], list[Difference]]:
         """Return the delay levels that are missing, and those of another form."""
         levels = [self._names.level(number) for number in range(LEVELS)]
-        is_whole = await asyncio.gather(*(self._has_level(connection, name) for name in levels))
+        is_whole = [
+            name in unavailable or (name in existing and await _has_exchange(connection, name)) for name in levels
+        ]
         if not any(is_whole):
             return [], []
         highest = max(number for number, found in enumerate(is_whole) if found)
@@ -158,13 +173,10 @@ class Examination:
             *(
                 _difference(connection, name, level_arguments(self._names, number))
                 for number, (name, found) in enumerate(zip(levels, is_whole, strict=True))
-                if found
+                if found and name in existing
             )
         )
         return missing, [each for each in compared if each is not None]
-
-    async def _has_level(self, connection: Connection, name: str) -> bool:
-        return all(await asyncio.gather(_has_exchange(connection, name), _has_queue(connection, name)))
 
 
 def _pair(names: Names, queue: Queue) -> tuple[str, str]:
@@ -175,16 +187,11 @@ async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
     """Call a method on a channel of its own, which the server may close."""
     channel = await Channel.open(connection)
     try:
-        answer = await channel.call(getattr(channel.raw, method), **arguments)
+        await channel.call(getattr(channel.raw, method), **arguments)
     except exceptions.ChannelClosedByBroker as error:
         return _Reply(faults.code_of(error), faults.text_of(error))
     await channel.close()
-    return _Reply(0, "", answer)
-
-
-async def _has_queue(connection: Connection, name: str) -> bool:
-    """Tell whether it is there; whoever may not ask (from 4.3 on) takes it for granted."""
-    return (await _try(connection, "queue_declare", queue=name, passive=True)).code != faults.NOT_FOUND
+    return _Reply(0, "")
 
 
 async def _has_exchange(connection: Connection, name: str) -> bool:
@@ -199,6 +206,17 @@ async def _difference(connection: Connection, name: str, arguments: Mapping[str,
     if argument == "x-queue-type" and found == "none":
         found = "classic"  # what a queue is that says nothing
     return Difference(name=name, argument=argument, wanted=wanted, found=found)
+
+
+async def _work_queue_difference(connection: Connection, name: str, wanted_type: str) -> Difference | None:
+    """Compare a work queue with the type that the app expects, and find the type that fits it instead."""
+    difference = await _difference(connection, name, ARGUMENTS[wanted_type])
+    if difference is None:
+        return None
+    for kind, arguments in (*ARGUMENTS.items(), ("quorum", QUORUM)):
+        if await _difference(connection, name, arguments) is None:
+            return None if kind == wanted_type else msgspec.structs.replace(difference, fitting_type=kind)
+    return difference
 
 
 async def _stream_difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
