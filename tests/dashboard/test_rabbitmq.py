@@ -135,6 +135,7 @@ def test_of_letters_with_one_id_those_that_fit_the_filter_are_dropped(rabbit_nod
         broker = world.open()
         broker.declare([Queue(name="a")])
         with world.channel() as channel:
+            channel.confirm_delivery()  # RabbitMQ may drop unconfirmed messages when their channel closes
             for reason in ("expired", "failed"):
                 properties = pika.BasicProperties(message_id="twin", headers={"dibs-reason": reason})
                 channel.basic_publish("", world.stored("a.dead"), b"x", properties)

@@ -191,7 +191,7 @@ def test_strangers_letters_are_listed_and_can_be_named_whatever_is_in_them(world
 
 def test_a_letter_may_be_as_large_as_the_server_takes(world: RabbitWorld) -> None:
     broker = open_empty(world)
-    body = b"x" * (65 << 20)  # pika refuses more than 64 MiB, unless it is told otherwise
+    body = b"x" * min(65 << 20, broker.capabilities.body_bytes)  # by default, pika refuses more than 64 MiB
     with world.channel() as channel:
         channel.basic_publish("", world.stored("a.dead"), body, pika.BasicProperties(message_id="one"))
         until(lambda: channel.queue_declare(world.stored("a.dead"), passive=True).method.message_count == 1)

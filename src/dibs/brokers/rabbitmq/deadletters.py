@@ -6,12 +6,13 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
 from dibs.brokers.rabbitmq import wire
+from dibs.brokers.rabbitmq.copier import Hold
 from dibs.brokers.rabbitmq.flight import flight_of
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.topology import Names
-from dibs.brokers.rabbitmq.walk import Hold, Walk
+from dibs.brokers.rabbitmq.walk import Walk
 from dibs.message import Message, now_ms
 from dibs.outcome import DeadLetter
 from dibs.selection import Selection

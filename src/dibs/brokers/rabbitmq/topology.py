@@ -242,6 +242,10 @@ class Topology:
             _log.warning(_NO_DEAD_LETTERS, error)
         else:
             await channel.call(raw.queue_bind, queue=names.lost_queue, exchange=names.lost, routing_key="")
+            # For `Copier`: operators may write to this exchange only.
+            await channel.call(
+                raw.queue_bind, queue=names.lost_queue, exchange=names.exchange, routing_key=names.lost_queue
+            )
         await channel.close()
         self._has_exchanges = True
 

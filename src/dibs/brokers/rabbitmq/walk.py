@@ -1,9 +1,9 @@
 """One walk along the dead letters of a queue, from the oldest to the newest, over a connection of its own.
 
 AMQP has no way to look at a message without taking it, nor at the next one before the first is settled. So a walk
-takes what it sees and gives it back at its end, by closing its channel: the server then puts all of it back in order
-(a nack of many does not keep it). A killed walk loses nothing; what it took may then stand behind the rest. While it
-lasts nobody else finds those letters: a second walker would see a part only, so it waits until the first is done.
+holds all that it reads, and at its end puts it back in order, in a way that no delivery limit counts (`copier.py`).
+If a walk is killed, the server requeues its letters and counts one delivery. A second walker would see only a part of
+the letters, so it waits until the first is done.
 """
 
 from __future__ import annotations
@@ -17,13 +17,17 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
+import msgspec
 from pika import exceptions, frame, spec
 
-from dibs.brokers.rabbitmq import faults, fields, wire
+from dibs.brokers.rabbitmq import faults, fields, verbatim, wire
 from dibs.brokers.rabbitmq.channel import Channel, Connection
+from dibs.brokers.rabbitmq.copier import Copier, Hold, counts_requeues, requeue_all
 from dibs.brokers.rabbitmq.link import Link
+from dibs.brokers.rabbitmq.probe import Probe
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, UnknownQueue
+from dibs.notices import warn
 from dibs.url import Address
 
 #: The most letters that are handed on at a time.
@@ -40,12 +44,6 @@ _DELETED = 1000
 _QUIET = 0.05
 #: How long to wait before asking again whether another walker is done.
 _PAUSE = 0.05
-#: Headers in which the server counts how often a message was looked at.
-_COUNTS = ("x-delivery-count", "x-acquired-count")
-
-
-#: A channel, and the tag under which it holds a letter.
-Hold = tuple[Channel, int]
 
 
 class _Arrival(NamedTuple):
@@ -94,13 +92,17 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         self._is_fresh = False
         self._is_over = False
         self._nameless: Counter[str] = Counter()
+        #: Digests of the letters that dibs published, by which a duplicate is recognised.
+        self._seen: set[bytes] = set()
+        self._has_unconfirmed_deletions = False
+        self._copier: Copier | None = None
         self._link = Link(address, "dead-letters", self)
         try:
+            self._link.run(self._open, timeout, self._doing)
             if may_declare:
                 self._link.run(self._lock, timeout * 2, self._doing)
-            self._link.run(self._open, timeout, self._doing)
         except BaseException:
-            self._link.close()
+            self._close()
             raise
 
     def __exit__(
@@ -108,14 +110,15 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
     ) -> None:
         """Give back what was not deleted, in order where the walk ended as it should."""
         try:
-            if kind is None or kind is GeneratorExit:  # the latter: who looked has seen enough
+            if kind is None or kind is GeneratorExit:  # the latter: the caller has seen enough
                 with contextlib.suppress(BrokerError):  # only the order is at stake
                     while not self._link.run(self._may_end, self._timeout, self._doing):
                         pass
-                    for channel in self._channels:
-                        self._link.run(partial(_close, channel), self._timeout, self._doing)
         finally:
-            self._link.close()
+            try:
+                self._put_back()
+            finally:
+                self._close()
 
     def batches(self) -> Iterator[list[tuple[Hold, wire.Received]]]:
         """Yield the letters with what is needed to delete them, oldest first, until all that were there are through.
@@ -123,14 +126,51 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         What was deleted is gone for good when this is at its end.
         """
         while batch := self._link.run(self._take, self._timeout, self._doing):
-            yield [(arrival.hold, self._decode(arrival)) for arrival in batch]
-        if self._deletes:
-            for channel in self._channels:
-                self._link.run(partial(self._confirm_deletions, channel), self._timeout, self._doing)
+            letters = {arrival.hold: self._decode(arrival) for arrival in batch}
+            duplicates = {hold for hold, received in letters.items() if self._is_duplicate(received)}
+            self.delete(duplicates)
+            yield [(hold, received) for hold, received in letters.items() if hold not in duplicates]
+        self._finish_deleting()
 
     def delete(self, holds: Collection[Hold]) -> None:
         """Delete these letters."""
-        self._link.run(partial(_acknowledge, holds), self._timeout, self._doing)
+        if holds:
+            self._has_unconfirmed_deletions = True
+            self._link.run(partial(self._acknowledge, holds), self._timeout, self._doing)
+
+    def _finish_deleting(self) -> None:
+        if self._has_unconfirmed_deletions:
+            for channel in self._channels:
+                self._link.run(partial(self._confirm_deletions, channel), self._timeout, self._doing)
+            self._has_unconfirmed_deletions = False
+
+    def _put_back(self) -> None:
+        if not any(channel.is_open for channel in self._channels):
+            return  # the server has requeued all of it
+        try:
+            self._finish_deleting()
+            self._link.run(self._skip_arrived, self._timeout, self._doing)
+            while self._copier and self._link.run(self._copier.replace_batch, self._timeout, self._doing):
+                pass
+            for channel in self._channels:
+                self._link.run(partial(self._requeue, channel), self._timeout, self._doing)
+        except BrokerError as error:
+            warn(f"Reading the dead letters of {self._queue!r} counted towards their delivery limit. {error}")
+
+    def _close(self) -> None:
+        self._link.close()
+        if self._copier is not None:
+            self._copier.close()
+
+    def _is_duplicate(self, received: wire.Received) -> bool:
+        """Tell whether an identical letter came before, as it does after a walk was killed while it made copies."""
+        if received.marks.put is None:
+            return False  # another program may have sent the same message twice
+        content = msgspec.msgpack.encode([received.message, received.marks.put], order="deterministic")
+        digest = hashlib.blake2b(content, digest_size=16).digest()
+        is_seen = digest in self._seen
+        self._seen.add(digest)
+        return is_seen
 
     def _decode(self, arrival: _Arrival) -> wire.Received:
         data, body = arrival.properties, arrival.body
@@ -143,9 +183,8 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
 
         Letters with the same content are numbered. It does not matter which of them has which number.
         """
-        properties = fields.decode(data)
-        headers = properties.get("headers", {})
-        properties["headers"] = {name: value for name, value in headers.items() if name not in _COUNTS}
+        properties = fields.decode(verbatim.copy_of(data, lowers_priority=True))
+        properties["headers"] = dict(sorted(properties["headers"].items()))
         content = repr(properties).encode("utf-8", "backslashreplace") + body
         digest = hashlib.blake2b(content, digest_size=8).hexdigest()
         self._nameless[digest] += 1
@@ -187,26 +226,38 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
             await asyncio.sleep(_PAUSE)
 
     async def _open(self, connection: Connection) -> None:
-        channel = await Channel.open(connection)
-        if await channel.look(self._name) is None:
+        if await Probe().depth(connection, self._name) is None:
             raise UnknownQueue(f"There is no queue {self._queue!r} in {self._link.location}.")
-        self._channels.append(channel)
+        if counts_requeues(connection):
+            self._copier = await Copier.open(connection, self._names, self._name)
+        self._channels.append(await Channel.open(connection))
 
     async def _take(self, _: Connection) -> list[_Arrival]:
         if not self._arrived and not self._is_over:
             await self._fill()
-        return [self._arrived.popleft() for _ in range(min(_BATCH, len(self._arrived)))]
+        return self._pop(_BATCH)
+
+    async def _skip_arrived(self, _: Connection) -> None:
+        self._pop(len(self._arrived))
+
+    def _pop(self, most: int) -> list[_Arrival]:
+        batch = [self._arrived.popleft() for _ in range(min(most, len(self._arrived)))]
+        if self._copier is not None:
+            for arrival in batch:
+                self._copier.add(*arrival)
+        return batch
 
     async def _may_end(self, _: Connection) -> bool:
         """Tell whether the server would put all back where it was; take more where it would not.
 
         It keeps what was given back in a line of its own, in front of what nobody has taken yet, and adds to its
-        end. So whoever takes the first of that line and gives it back must have taken all of it.
+        end. So whoever takes the first of that line and gives it back must have taken all of it. Copies go to the
+        end of the queue, so they keep the order only if every letter is copied.
         """
-        if self._is_over or self._is_fresh:
+        if self._is_over or (self._is_fresh and self._copier is None):
             return True
         await self._fill()
-        self._arrived.clear()
+        self._pop(len(self._arrived))
         return False
 
     async def _fill(self) -> None:
@@ -287,21 +338,21 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
                 self._on_message(channel, *got)
             await _catch_up(channel)
 
+    async def _acknowledge(self, holds: Collection[Hold], _: Connection) -> None:
+        for channel, tag in holds:
+            _checked(channel).raw.basic_ack(tag)
+        if self._copier is not None:
+            self._copier.discard(holds)
+        for channel in {channel for channel, _ in holds}:
+            await _catch_up(channel)
 
-async def _acknowledge(holds: Collection[Hold], _: Connection) -> None:
-    for channel, tag in holds:
-        _checked(channel).raw.basic_ack(tag)
-    for channel in {channel for channel, _ in holds}:
-        await _catch_up(channel)
+    async def _requeue(self, channel: Channel, _: Connection) -> None:
+        await requeue_all(channel, self._name)
 
 
 async def _catch_up(channel: Channel) -> None:
     """Wait for an answer of the channel's own, which stands behind what it had for us or for the queue."""
     await channel.call(channel.raw.basic_qos, prefetch_count=_FIRST_WINDOW)
-
-
-async def _close(channel: Channel, _: Connection) -> None:
-    await channel.close()
 
 
 def _checked(channel: Channel) -> Channel:
