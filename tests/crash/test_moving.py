@@ -14,15 +14,18 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pika
 import pytest
 
 from dibs.broker import Broker
+from dibs.brokers.rabbitmq.channel import Channel
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable, UnknownQueue, UsageError
 from dibs.message import Delivery, Message
 from dibs.moving.mover import Mover
 from dibs.moving.tally import Tally
 from dibs.outcome import Dead, DeadLetter, Done, Released
 from tests.crash.moving import EACH_END, ROUTES, Route
+from tests.crash.test_broken_rabbitmq import operator
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.waiting import job, receive, until
@@ -124,6 +127,7 @@ def test_all_that_waits_arrives_as_it_was(any_route: Route) -> None:
     assert any_route.doubts == []
 
 
+@pytest.mark.releases
 def test_what_is_delayed_is_due_at_the_same_moment(any_route: Route) -> None:
     due = int(time.time() * 1000) + 8000  # a busy machine takes seconds to move them
     soon, later = full("mail", due=due), full("mail", due=due + _DAY_MS)
@@ -413,6 +417,57 @@ def test_what_is_too_large_for_the_target_stays_and_is_told(up: Route, rabbit_no
     assert list(mover.tally.refused) == [large.id]
     assert ids_in(up.origin, "mail") == {large.id}
     assert ids_in(up.target, "mail") == {message.id for message in small}
+
+
+def test_a_message_that_would_lose_a_header_stays_and_is_reported(up):
+    large = {"document": "x" * 200_000}
+    dead = bury(up.origin, job("mail", headers=large))
+    stays = [job("mail", headers=headers) for headers in (large, {"n" * 256: 1}, {"dibs-attempt": 5})]
+    stays.append(job("mail", properties={"correlation_id": "c" * 256}))
+    fits = job("mail", headers={"document": "x" * 65_000})
+    up.origin.send([*stays, fits])
+
+    mover = up.mover()
+    mover.run(["mail"])
+
+    assert set(mover.tally.refused) == {message.id for message in stays} | set(dead)
+    assert ids_in(up.origin, "mail") == {message.id for message in stays}
+    assert up.origin.dead("mail", limit=2) == list(dead.values())
+    assert take(up.target, "mail", 1)[fits.id].headers == fits.headers
+
+
+@pytest.mark.releases
+def test_a_header_that_is_too_deep_stays_whole_despite_a_delivery_limit(down, rabbit_node, monkeypatch):
+    monkeypatch.setattr("pika.data._MAX_FIELD_NESTING_DEPTH", 100, raising=False)
+    name, deep = f"{down.namespace}.plain", json.loads("[" * 70 + "]" * 70)
+    with operator(rabbit_node) as channel:
+        channel.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
+        channel.confirm_delivery()
+        channel.basic_publish("", name, b"x", pika.BasicProperties(message_id="deep", headers={"deep": deep}))
+
+        for _ in range(3):
+            mover = down.mover()
+            mover.run(["plain"])
+            assert "levels deep" in mover.tally.refused["deep"].why
+
+        assert channel.basic_get(name)[1].headers["deep"] == deep
+
+
+def test_a_queue_that_the_server_wrongly_counts_as_empty_is_moved(down, monkeypatch):
+    down.origin.send([job("mail", task="t", delay=3600) for _ in range(200)])
+    look = Channel.look
+
+    async def count_nothing(channel, queue):
+        declared = await look(channel, queue)
+        declared.message_count = 0
+        return declared
+
+    monkeypatch.setattr(Channel, "look", count_nothing)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.moving.haul._QUIET", 0.0)
+    mover = down.mover()
+    mover.run(["mail"])
+
+    assert mover.tally.moved == {("mail", "delayed"): 200}
 
 
 def test_a_cancel_that_comes_while_a_job_is_on_its_way_is_carried_along(up: Route) -> None:

@@ -46,6 +46,8 @@ class Piece(msgspec.Struct, frozen=True, kw_only=True):
     is_doubtful: bool = False
     #: Its sender gave it no id, so it has another one each time that it is taken.
     is_nameless: bool = False
+    #: Why it must stay in the source: `message` lacks something that is stored there.
+    flaw: str | None = None
 
     @property
     def id(self) -> str:

@@ -160,6 +160,9 @@ class Mover:
         return rest
 
     def _store(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: State | None) -> None:
+        pieces = self._refuse(source, pieces, {piece.id: piece.flaw for piece in pieces if piece.flaw})
+        if not pieces:
+            return
         try:
             refused = sink.store(pieces)
         except HandoverUncertain as error:
@@ -172,11 +175,15 @@ class Mover:
         except BaseException:
             self._leave(source, pieces)
             raise
+        self._finish(source, sink, self._refuse(source, pieces, refused), state)
+
+    def _refuse(self, source: Source, pieces: Sequence[Piece], refused: Mapping[str, str]) -> Sequence[Piece]:
+        """Leave the refused pieces in the source and report them. Return the others."""
         for piece in pieces:
             if piece.id in refused:
                 self.tally.refused[piece.id] = Refused(piece.id, piece.message.queue, refused[piece.id])
         source.give_back([piece for piece in pieces if piece.id in refused])
-        self._finish(source, sink, [piece for piece in pieces if piece.id not in refused], state)
+        return [piece for piece in pieces if piece.id not in refused]
 
     def _finish(self, source: Source, sink: Sink, stored: Sequence[Piece], state: State | None) -> None:
         if not stored:

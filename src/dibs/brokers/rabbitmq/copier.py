@@ -47,7 +47,7 @@ async def requeue_all(channel: Channel, queue: str) -> None:
 
 
 class Copier:
-    """The copies for one queue. Used on the I/O thread."""
+    """The copies for one queue. Used by one thread at a time; its coroutines run on the I/O thread."""
 
     def __init__(self, names: Names, queue: str, exchange: str) -> None:
         self._names = names

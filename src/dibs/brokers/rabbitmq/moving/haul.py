@@ -17,6 +17,7 @@ from pika import exceptions, frame, spec
 
 from dibs.brokers.rabbitmq import faults
 from dibs.brokers.rabbitmq.channel import Channel, Connection
+from dibs.brokers.rabbitmq.copier import requeue_all
 from dibs.moving.ends import BATCH, BATCH_BYTES
 
 #: How many the server may send before anybody knows how large they are, then how many and about how many bytes.
@@ -62,8 +63,21 @@ class Haul:
         if declared is None:
             return None
         haul = cls(channel, name, declared.message_count)
+        if not declared.message_count:  # a quorum queue that is slow to answer is reported as empty too
+            got = await channel.get(name)
+            if got is None:
+                haul.is_over = True
+                return haul
+            haul._on_message(None, *got)
+            declared = await channel.call(channel.raw.queue_declare, queue=name, passive=True)
+            haul._expected = 1 + declared.message_count
         await haul._widen(_FIRST_AHEAD)
         return haul
+
+    @property
+    def channel(self) -> Channel:
+        """The channel that holds the messages."""
+        return self._channel
 
     async def take(self) -> list[Arrival]:
         """Return what came, up to a batch; nothing: look at `is_over`."""
@@ -102,7 +116,7 @@ class Haul:
     async def close(self) -> None:
         """Give back what is still held."""
         with contextlib.suppress(exceptions.AMQPError):  # then the server has taken it back
-            await self._channel.close()
+            await requeue_all(self._channel, self._name)
 
     def _check(self) -> None:
         """Raise what closed the channel: all that it held is back in its queue then."""

@@ -11,6 +11,7 @@ from functools import partial
 
 import msgspec
 
+from dibs import limits
 from dibs.brokers.rabbitmq import wire
 from dibs.brokers.rabbitmq.channel import Letter
 from dibs.brokers.rabbitmq.flight import Flight, flight_of
@@ -113,6 +114,8 @@ class RabbitSink:
         """Do nothing: the broker closes what is open."""
 
     def _hand_over(self, pieces: Sequence[Piece]) -> None:
+        for piece in pieces:
+            _check_intact(piece.message)
         if pieces[0].letter is None:
             self._send([piece.message for piece in pieces])
             return
@@ -125,6 +128,7 @@ class RabbitSink:
         refused = {}
         for piece in pieces:
             try:
+                _check_intact(piece.message)
                 is_dead = piece.letter is not None
                 flight = _burials([piece], self._names) if is_dead else flight_of([piece.message], self._names)
                 self._check(flight, self._publisher())
@@ -149,6 +153,22 @@ class RabbitSink:
         if self._has_ledger:
             publisher = self._publisher()
             publisher.link.post(publisher.journal.write, Record(entries.encode(said)))
+
+
+def _check_intact(message: Message) -> None:
+    """Raise `MessageTooLarge` or `UsageError` if RabbitMQ would not deliver every header and property unchanged."""
+    if not (message.headers or message.properties) and message.content_type == "application/json":
+        return
+    limits.check_headers(message)
+    if change := limits.find_amqp_change(message.headers):
+        raise UsageError(change)
+    arrived = wire.decode(wire.encode(message, "-"), b"", message.queue, redelivered=False).message
+    changed = [name for name, value in message.headers.items() if (name, value) not in arrived.headers.items()]
+    changed += [name for name, value in message.properties.items() if arrived.properties.get(name) != str(value)]
+    if arrived.content_type != message.content_type:
+        changed.append("content_type")
+    if changed:
+        raise UsageError(f"Header or property {changed[0][:40]!r} would be cut or dropped on RabbitMQ.")
 
 
 def _burials(pieces: Sequence[Piece], names: Names) -> Flight:

@@ -8,13 +8,16 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Generator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
+
+import msgspec
 
 from dibs.broker import QueueInfo
 from dibs.brokers.rabbitmq import faults, wire
 from dibs.brokers.rabbitmq.channel import Channel, Connection
+from dibs.brokers.rabbitmq.copier import Copier, counts_requeues
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -29,8 +32,10 @@ from dibs.errors import (
     UnknownQueue,
 )
 from dibs.ledger.snapshot import Snapshot
+from dibs.limits import HEADER_DEPTH
 from dibs.message import new_id, now_ms
 from dibs.moving.ends import Piece, State, apart
+from dibs.notices import warn
 from dibs.url import Address
 
 _T = TypeVar("_T")
@@ -77,6 +82,8 @@ class RabbitSource:
         self._address = address
         self._link = Link(address, "mover", self)
         self._haul: Haul | None = None
+        #: What the target refused of the current haul.
+        self._refused: list[Arrival] = []
         self._orders = None if streams is None else Orders(streams, lambda: None)
 
     @property
@@ -139,7 +146,7 @@ class RabbitSource:
         """Acknowledge them. A job that was cancelled lies in its queue until a worker has it: see which are."""
         haul = self._haul
         assert haul is not None  # they came out of it
-        self._run(lambda _: haul.let_go([piece.hold for piece in pieces]))
+        self._run(lambda _: haul.let_go([piece.hold.tag for piece in pieces]))
         for queue in {piece.message.queue for piece in pieces}:
             gone = [piece for piece in pieces if piece.message.queue == queue]
             # Not before they are due: to the ledger it would be another life of theirs that was dropped.
@@ -149,7 +156,8 @@ class RabbitSource:
         return [] if orders is None else [piece.id for piece in pieces if orders.means(piece.message)]
 
     def give_back(self, pieces: Sequence[Piece]) -> None:
-        """Do nothing: all that was not let go of goes back when its channel ends."""
+        """Put them back when the haul ends."""
+        self._refused += [piece.hold for piece in pieces]
 
     def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
         """Do nothing: they go back, and are flagged."""
@@ -168,16 +176,30 @@ class RabbitSource:
             while True:
                 arrivals = self._run(lambda _: haul.take())
                 if not arrivals and haul.is_over:
-                    return
+                    break
                 pieces = []
                 for arrival in arrivals:
                     queue = self._names.undelayed(arrival.routing_key) if is_level else queues[0]
                     if queue in queues:  # else it stays where it is: it is held until the end
                         pieces.append(_piece(arrival, queue, is_dead=is_dead))
                 yield from apart(pieces)
+            if self._refused and not is_level and counts_requeues(haul.channel.connection):
+                self._replace_refused(haul, name)  # in a delay level, a copy would wait from the start
         finally:
+            self._refused.clear()
             with contextlib.suppress(BrokerError):  # then the server has taken back what was held
                 self._run(lambda _: haul.close())
+
+    def _replace_refused(self, haul: Haul, name: str) -> None:
+        """Replace refused messages by copies. Every round takes them again, which would use up a delivery limit."""
+        try:
+            with contextlib.closing(self._run(partial(Copier.open, names=self._names, queue=name))) as copier:
+                for each in self._refused:
+                    copier.add((haul.channel, each.tag), each.routing_key, each.properties, each.body)
+                while self._run(copier.replace_batch):
+                    pass
+        except BrokerError as error:
+            warn(f"This move counted towards the delivery limit of the messages that stay in {name!r}. {error}")
 
     def _declare(self, name: str) -> bool:
         """Make an exclusive queue; False: this user may not."""
@@ -221,10 +243,22 @@ def _piece(arrival: Arrival, queue: str, *, is_dead: bool) -> Piece:
     return Piece(
         message=received.message,
         letter=received.letter if is_dead else None,
-        hold=arrival.tag,
+        hold=arrival,
         is_doubtful=arrival.is_again,
         is_nameless=bool(nameless),
+        flaw=_find_flaw(received.message.headers),
     )
+
+
+def _find_flaw(headers: Mapping[str, Any]) -> str | None:
+    """Describe the first header that was cut when it was decoded, or that JSON cannot hold."""
+    for name, value in headers.items():
+        data = msgspec.json.encode(value)
+        if b'"(nested too deep)"' in data:
+            return f"Header {name[:40]!r} is nested more than {HEADER_DEPTH} levels deep and would be cut."
+        if msgspec.json.decode(data) != value:
+            return f"Header {name[:40]!r} has a number that is not finite."
+    return None
 
 
 async def _declare(connection: Connection, name: str) -> None:
