@@ -2,36 +2,41 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from dibs.brokers import connect
+from dibs.brokers.rabbitmq.flight import flight_of
+from dibs.errors import BrokerError
 from tests.crash.conftest import Stage
-from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time
+from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time, operator
 from tests.load import Load
 from tests.rabbit_cluster import Cluster
-from tests.waiting import until
+from tests.waiting import job, until
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes."""
     with Cluster(tmp_path_factory.mktemp("cluster")) as made:
-        made.start()
         yield made
 
 
 @pytest.fixture
-def stage(cluster: Cluster, tmp_path: Path) -> Iterator[Stage]:
+def stage(cluster: Cluster, tmp_path: Path, handover_timeout: float) -> Iterator[Stage]:
     """A stage whose URL names all three."""
+    cluster.start()
     with ExitStack() as stack:
-        made = Stage(Behind(cluster.url), tmp_path, stack, handover_timeout=3.0)
+        made = Stage(Behind(cluster.url), tmp_path, stack, handover_timeout=handover_timeout)
         yield made
         made.app.close()
 
 
+@pytest.mark.parametrize("handover_timeout", [3.0])
 def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Cluster) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
 
@@ -54,3 +59,40 @@ def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Clus
     assert_done(stage, load.stored)
     assert_told_in_time(load)
     assert_calm(worker, outages=5)
+
+
+@pytest.mark.releases
+@pytest.mark.parametrize("handover_timeout", [60.0])
+def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
+    doomed = cluster.nodes[2]
+    bad = {"plain": {}, "left": {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1}, "default.dead": {}}
+    with operator(doomed) as channel:
+        for queue, arguments in bad.items():
+            channel.queue_declare(f"{stage.namespace}.{queue}", durable=True, arguments=arguments)
+    # Through the doomed node, so that it also leads the healthy queues and the streams.
+    with closing(connect(doomed.url, namespace=stage.namespace)) as first:
+        first.declare(stage.app.declared())
+        first.resume("default")
+    cluster.declare_last()
+
+    doomed.kill()
+    worker = stage.worker("-p", "1")
+    stage.enqueue("work", "first")
+    broker = stage.app.broker
+    for queue in ("plain", "left"):
+        with pytest.raises(BrokerError):
+            broker._publisher().hand_over(flight_of([job(queue, b"early")], broker._names), timeout=2.0)
+    stage.enqueue("work", "second")
+    stage.app.get_task("tests.crash.tasks.work").using(delay=0.2).enqueue("delayed")
+
+    assert_done(stage, {"first", "second", "delayed"})
+    assert "unavailable. queue=plain" in caplog.text
+    assert {"default", "plain"} & {info.name for info in stage.app.broker.queues()} == {"default"}
+    until(lambda: {"plain", "left"} <= set(re.findall(r"unavailable.*? queue=(\w+)", worker.log)))
+
+    cluster.start()
+    stage.app.send("plain", "back")
+    stage.enqueue("work", "back", queue="left")
+
+    assert_done(stage, {"back"})
+    until(lambda: "back" in {event.key for event in stage.events("plain")})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import threading
@@ -60,6 +61,7 @@ class RabbitBroker:
         self._has_ledger = keeping is not None
         self._streams = Streams(self._names, keeping or settings.Keeping(), may_declare=may_declare)
         self._orders = Orders(self._streams, lambda: None)
+        self._following: asyncio.Task[None] | None = None
         self._open_ledger: RabbitLedger | None = None
         #: The queue where this process waits for outcomes, once it has waited for one.
         self.reply_queue: str | None = None
@@ -298,6 +300,7 @@ class RabbitBroker:
                 topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
                 self._open_publisher = Publisher(self._address, topology, self._streams)
                 close_with(self, self._open_publisher)
+                self._following = None  # it ran on the previous publisher's thread
             return self._open_publisher
 
     def _own_lock(self) -> threading.RLock:
@@ -360,7 +363,13 @@ class RabbitBroker:
         self._publisher().order(wanted, self._timeout, doing)
 
     async def _paused(self, connection: Connection) -> frozenset[str]:
-        await self._orders.follow(connection)
+        """Return the paused queues. An unavailable control stream must not keep the queues from being counted."""
+        if self._following is None or self._following.done():
+            self._following = asyncio.create_task(self._orders.follow(connection))
+        following, place = self._following, None
+        while not following.done() and place != self._orders.place:
+            place = self._orders.place
+            await asyncio.wait([following], timeout=0.8 * self._timeout)
         return self._orders.paused
 
     async def _declare(self, topology: Topology, queues: Sequence[str], connection: Connection) -> None:

@@ -86,6 +86,7 @@ class Publisher:
         Raises:
             BrokerError: what the contract of `Broker.send` says.
         """
+        self.link.check_thread()
         landed = threading.Lock()  # an Event takes three locks, and wakes its thread to wait for one of them
         landed.acquire()
         has_landed = False
