@@ -31,8 +31,10 @@ _log = logging.getLogger("dibs.rabbitmq")
 #: Seconds before a retry, at most: doubles from the first to the second.
 _PAUSE, _LONGEST_PAUSE = 1.0, 8.0
 #: Seconds without an answer after which a queue is reported as unavailable.
-_ANSWER_TIMEOUT = 10.0
-#: Seconds between checks whether a channel that is no longer used can be closed.
+_ANSWER_TIMEOUT = 5.0
+#: Seconds that declaring and consuming on a test connection may take.
+_TRIAL_TIMEOUT = 20.0
+#: Seconds between checks whether a useless channel or connection can be closed.
 _CLOSE_INTERVAL = 0.25
 
 
@@ -87,7 +89,7 @@ class Feed:
         self._received = 0
         self._pause = _PAUSE
         self._is_cancelled = self._is_timed_out = self._is_classic = False
-        #: The server closed the whole connection while this feed was waiting for an answer.
+        #: The connection was lost during a request of this feed, which may have been the cause.
         self._needs_trial = False
 
     def start(self, connection: Connection) -> None:
@@ -160,7 +162,7 @@ class Feed:
             except (exceptions.AMQPError, ConnectionError):
                 return  # a connection limit must not exclude the queue for ever
             try:
-                async with asyncio.timeout(_ANSWER_TIMEOUT):
+                async with asyncio.timeout(_TRIAL_TIMEOUT):
                     await self._topology.ensure(connection, [self.queue])
                     lane, arrivals = await self._open(connection)
                     channel, tag = lane.channel, self._new_tag(arrivals)
@@ -172,11 +174,12 @@ class Feed:
                         await self._receiver.holds.records.finish()
                     await channel.call(channel.raw.basic_qos, prefetch_count=1)  # confirms the requeue
             except TimeoutError as error:
-                raise _no_answer() from error
+                raise _no_answer(_TRIAL_TIMEOUT) from error
             finally:
                 self._drop_lane()
                 if connection.is_open:
                     connection.close()
+                    asyncio.get_running_loop().call_later(_ANSWER_TIMEOUT, _abort_if_stuck, connection)
         self._needs_trial = False
 
     async def _open(self, connection: Connection) -> tuple[Lane, Arrivals]:
@@ -223,16 +226,32 @@ class Feed:
             return
         tag = self._new_tag(arrivals)
         self._consumers[tag] = prefetch
-        overdue = asyncio.get_running_loop().call_later(_ANSWER_TIMEOUT, self._fail, _no_answer())
+        watchdog = asyncio.get_running_loop().create_task(self._watch_consume(channel.connection))
         try:
             await self._consume(channel, tag)
         finally:
-            overdue.cancel()
+            watchdog.cancel()
+            self._needs_trial = not channel.connection.is_open  # the server does not always say why it closed it
         self._pause = _PAUSE
         if self.error is not None:
             _log.info("A queue is available again. queue=%s", self.queue)
             self.error = None
             self._receiver.on_health(self)
+
+    async def _watch_consume(self, connection: Connection) -> None:
+        """Report a consume that gets no answer, and reconnect if the whole connection is silent.
+
+        Before the server closes a connection, it waits for all its channels, also for those that a dead node blocks.
+        """
+        await asyncio.sleep(_ANSWER_TIMEOUT)
+        self._fail(_no_answer(_ANSWER_TIMEOUT))
+        is_alive = asyncio.Event()
+        self._chores.begin(_ping(connection, is_alive))
+        await asyncio.sleep(_ANSWER_TIMEOUT)
+        while not is_alive.is_set() and connection.is_open:
+            if not self._receiver.holds.taken:  # the network may only be slow, and running jobs would be redelivered
+                connection.abort()
+            await asyncio.sleep(_CLOSE_INTERVAL)
 
     def _new_tag(self, arrivals: Arrivals) -> str:
         tag = f"{self.queue}-{os.urandom(4).hex()}"
@@ -291,6 +310,13 @@ class Feed:
         self._report_cancelled()
 
 
+async def _ping(connection: Connection, answered: asyncio.Event) -> None:
+    with contextlib.suppress(exceptions.AMQPError):  # the link reports a lost connection
+        channel = await Channel.open(connection)
+        answered.set()
+        await channel.close()
+
+
 async def _close_when_empty(lane: Lane) -> None:
     """Keep a channel open for the jobs that still run: an outcome is recorded only while its delivery is held."""
     while lane.channel.is_open:
@@ -299,5 +325,10 @@ async def _close_when_empty(lane: Lane) -> None:
         await asyncio.sleep(_CLOSE_INTERVAL)
 
 
-def _no_answer() -> BrokerUnavailable:
-    return BrokerUnavailable(f"no answer within {_ANSWER_TIMEOUT:g} s")
+def _abort_if_stuck(connection: Connection) -> None:
+    if not connection.is_closed:
+        connection.abort()
+
+
+def _no_answer(seconds: float) -> BrokerUnavailable:
+    return BrokerUnavailable(f"no answer within {seconds:g} s")
