@@ -189,6 +189,9 @@ def decode(
     enqueued, timestamp = marks.enqueued, properties.get("timestamp")
     if enqueued is None and timestamp is not None and timestamp <= _LAST_SECOND:
         enqueued = timestamp * 1000
+    priority = marks.original.get("priority")
+    if type(priority) is not int or not 0 <= priority <= 255:
+        priority = properties.get("priority", DEFAULT_PRIORITY)
     message = Message(
         body=body,
         queue=queue,
@@ -197,7 +200,7 @@ def decode(
         content_type=properties.get("content_type"),
         headers=headers | marks.original.get("headers", {}),
         properties=_read_properties(properties, marks.original),
-        priority=properties.get("priority", DEFAULT_PRIORITY),
+        priority=priority,
         attempt=marks.attempt,
         crashes=marks.crashes,
         is_suspect=marks.suspect,
