@@ -61,10 +61,9 @@ def make_stage(tmp_path: Path) -> Iterator[Callable[[str], Stage]]:
 
 
 @pytest.fixture
-def stage(make_stage: Callable[[str], Stage], rabbit_node: Node) -> Iterator[Stage]:
-    """A stage on the test run's own RabbitMQ, which is there again afterwards."""
-    yield make_stage(rabbit_node.url)
-    rabbit_node.start()
+def stage(make_stage: Callable[[str], Stage], rabbit_node: Node) -> Stage:
+    """A stage on the test run's own RabbitMQ."""
+    return make_stage(rabbit_node.url)
 
 
 @pytest.fixture
@@ -131,8 +130,7 @@ def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: S
 
     with Load(stage.app) as load:
         load.go_on()
-        rabbit_node.stop()
-        rabbit_node.start()
+        rabbit_node.restart()
         load.go_on()
         rabbit_node.kill()
         late = stage.start_worker("-p", "1")
@@ -321,11 +319,11 @@ def alarm(node: Node, short_of: str) -> Iterator[None]:
         with node.alarm():
             yield
         return
-    node.ctl("set_disk_free_limit", str(10**15))
+    node.eval(f"rabbit_disk_monitor:set_disk_free_limit({10**15}).")
     try:
         yield
     finally:
-        node.ctl("set_disk_free_limit", "50MB")
+        node.eval("rabbit_disk_monitor:set_disk_free_limit(50000000).")
 
 
 def test_what_an_operator_deletes_is_made_again(stage: Stage, rabbit_node: Node) -> None:
@@ -338,7 +336,7 @@ def test_what_an_operator_deletes_is_made_again(stage: Stage, rabbit_node: Node)
 
     with operator(rabbit_node) as channel:
         channel.queue_delete(queue)
-        until(lambda: "it is made again" in worker.log)
+        until(lambda: "the queue was deleted" in worker.log)
         stage.enqueue("work", "after the queue")
         assert_done(stage, {"running", "after the queue", "delayed"})
 

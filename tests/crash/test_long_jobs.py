@@ -25,7 +25,7 @@ def impatient_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     config = f"consumer_timeout = {TIMEOUT * 1000:.0f}\n"
     with Node(tmp_path_factory.mktemp("impatient"), config=config) as node:
         node.start()
-        node.ctl("eval", "application:set_env(rabbit, channel_tick_interval, 1000).")  # of channels from now on
+        node.eval("application:set_env(rabbit, channel_tick_interval, 1000).")  # of channels from now on
         yield node
 
 
