@@ -1,11 +1,12 @@
 """Enqueueing works in every phase of a process, and threads and descriptors end with their app."""
 
 import asyncio
+import contextlib
 import gc
-import os
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -68,8 +69,11 @@ def note(): ...
 
 def resources():
     gc.collect()
-    descriptors = {(entry.name, os.path.realpath(entry)) for entry in os.scandir("/proc/self/fd")}
-    return {*threading.enumerate(), *(each for each in descriptors if not each[1].endswith("/fd"))}
+    found = set(threading.enumerate())
+    for descriptor in list(Path("/proc/self/fd").iterdir()):
+        with contextlib.suppress(FileNotFoundError):  # closed since the listing
+            found.add((descriptor.name, descriptor.readlink()))
+    return found
 
 
 def use(app):

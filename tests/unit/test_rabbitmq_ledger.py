@@ -1115,7 +1115,7 @@ def test_outcomes_that_follow_each_other_share_records_and_what_the_server_waits
 def test_what_is_over_and_not_yet_recorded_makes_nobody_ask_for_more_than_there_is_room_for(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
+    monkeypatch.setattr(outcomes.Outcomes, "add", lambda *_: None)
     broker = world.open()
     broker.send([job("a") for _ in range(20)])
     consumer = broker.consume(["a"], limit=10)
