@@ -179,3 +179,20 @@ def test_enqueue_waits_for_a_transaction_that_another_thread_will_end(app, task,
 
     assert checked.is_set()
     assert results(app) == [0, 1]
+
+
+def test_the_handler_of_a_signal_that_arrives_during_a_checkpoint_can_enqueue(tmp_path):
+    script = """
+import _thread, collections, functools
+broker.send([job("a")])
+signal.signal(signal.SIGUSR1, lambda *_: broker.send([job("a")]))
+# A callback without Python code, which leaves the signal pending.
+signals = collections.defaultdict(functools.partial(_thread.interrupt_main, signal.SIGUSR1))
+connection = broker._open().commits._connection
+connection.set_trace_callback(signals.__getitem__)
+with broker._open().commits.turn:
+    broker._open().store._checkpoints.make(connection)
+say(broker.queues()[0].ready)
+"""
+    with Process(f"sqlite:///{tmp_path}/dibs.db", script) as process:
+        assert process.heard() == "2"

@@ -65,7 +65,10 @@ class Checkpoints:
             try:
                 take_write_lock(self._gate)
                 if self._files.find_changed() is None or self._files.has_lost_wal():
-                    connection.execute(_CHECKPOINT).fetchone()
+                    # In one call into C, so that the handler of a signal that arrives during the checkpoint runs
+                    # after the rollback, when it can enqueue.
+                    cursor, _ = map(sqlite3.Connection.execute, (connection, self._gate), (_CHECKPOINT, "ROLLBACK"))
+                    cursor.fetchone()
                 elif self._files.has_successor():
                     _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
                     if copied == pages:  # so nothing is lost of the old one, wherever it is now
