@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import atexit
+import functools
 import json
 import os
 import pty
+import socket
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,6 +19,9 @@ import pytest
 from dibs import Dibs
 
 DIBS = [sys.executable, "-m", "dibs"]
+#: These commands start other processes, and these variables are read when Python starts: a fork will not do.
+_SPAWNING = {"worker", "demo", "chaos"}
+_READ_AT_START = ("PYTHON", "LC_", "LANG", "TZ")
 
 TASKS = """\
 from dibs import Bury, Dibs, Message
@@ -68,10 +75,13 @@ class Shell:
         own = ("DIBS_", "PYTHONUNBUFFERED")  # output is buffered, as it is for users
         self.env = {key: value for key, value in os.environ.items() if not key.startswith(own)}
         self.env |= {"DIBS_URL": "sqlite:///queue.db", "PYTHONWARNINGS": "error", "COLUMNS": "100"}
+        self._start_env = _start_env(self.env)
         (directory / "tasks.py").write_text(TASKS)
 
     def dibs(self, *arguments: str, text: str = "", **env: str) -> Ran:
         """Run a command to its end; `env` goes over the environment, and `text` into its standard input."""
+        if _SPAWNING.isdisjoint(arguments[:1]) and _start_env(self.env | env) == self._start_env:
+            return self._forked(arguments, text, self.env | env)
         ran = subprocess.run(
             [*DIBS, *arguments],
             cwd=self.directory,
@@ -83,6 +93,30 @@ class Shell:
             check=False,
         )
         return Ran(ran.returncode, ran.stdout, ran.stderr)
+
+    def _forked(self, arguments, text, env):
+        with tempfile.TemporaryDirectory() as folder:
+            streams = [Path(folder, name) for name in ("in", "out", "err")]
+            for path, content in zip(streams, (text, "", ""), strict=True):
+                path.write_text(content)
+            request = {"directory": self.directory, "env": env, "arguments": arguments, "streams": streams}
+            parent = _forking_parent(self._start_env)
+            try:
+                print(json.dumps(request, default=str), file=parent.stdin, flush=True)
+                code = int(parent.stdout.readline())
+            except BaseException:
+                _forking_parent.cache_clear()  # a late answer must not reach the next test
+                raise
+            return Ran(code, streams[1].read_text(), streams[2].read_text())
+
+    def paste(self, line):
+        """Run a line in bash, where it must not fail, and return its output."""
+        env = self.env | {"PATH": f"{Path(sys.executable).parent}:{self.env['PATH']}"}
+        ran = subprocess.run(
+            ["bash", "-c", line], cwd=self.directory, env=env, capture_output=True, text=True, timeout=60, check=False
+        )
+        assert ran.returncode == 0, ran.stderr
+        return ran.stdout
 
     def ok(self, *arguments: str, **env: str) -> Ran:
         """Run a command that must not fail."""
@@ -148,6 +182,30 @@ class Shell:
         app.drain()
         app.close()
         return ids
+
+
+def _start_env(env):
+    return frozenset((name, value) for name, value in env.items() if name.startswith(_READ_AT_START))
+
+
+@functools.cache
+def _forking_parent(start_env):
+    env = {name: value for name, value in os.environ.items() if not name.startswith(_READ_AT_START)}
+    command = [sys.executable, "-P", Path(__file__).with_name("forking.py")]
+    parent = subprocess.Popen(
+        command, env=env | dict(start_env), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    )
+    atexit.register(parent.communicate)
+    atexit.register(parent.terminate)  # runs first
+    return parent
+
+
+@pytest.fixture
+def closed_port():
+    """A port that refuses connections: the test holds it and does not listen."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield held.getsockname()[1]
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from tests.cli.conftest import Shell
         (["--seconds", "1"], "--seconds 1"),
         (["--seconds", "nan"], "--seconds nan"),
         (["--patience", "0"], "--patience 0"),
-        (["--kill-broker", "true", "--url", "amqp://localhost"], "--start-broker"),
-        (["--start-broker", "true", "--url", "amqp://localhost"], "--kill-broker"),
+        (["--kill-broker", "true"], "--start-broker"),
+        (["--start-broker", "true"], "--kill-broker"),
         (["--kill-broker", "true", "--start-broker", "true"], "SQLite has no server"),
         (["--kill-broker", "true", "--start-broker", "true", "--url", "SQLITE:///a.db"], "SQLite has no server"),
         (["--url", "memory://"], "one process"),
@@ -35,5 +35,5 @@ def test_what_is_no_number_is_refused_with_the_usage(shell: Shell, arguments: li
     assert ran.err.startswith("usage: dibs chaos")
 
 
-def test_a_broker_that_can_not_be_reached_is_one_line(shell: Shell) -> None:
-    assert "can't be reached" in shell.refused("chaos", "--url", "amqp://localhost:1", code=1)
+def test_a_broker_that_can_not_be_reached_is_one_line(shell: Shell, closed_port: int) -> None:
+    assert "can't be reached" in shell.refused("chaos", "--url", f"amqp://127.0.0.1:{closed_port}", code=1)

@@ -36,8 +36,8 @@ def test_somebody_elses_database_is_left_alone(shell: Shell) -> None:
 @pytest.mark.parametrize(
     "command", ["status", "queues", "doctor", "pause", "resume", "purge --yes", "dead list", "send"]
 )
-def test_a_url_is_no_queue_and_its_password_is_not_shown(shell: Shell, command: str) -> None:
-    ran = shell.dibs(*command.split(), "amqp://ann:s3cret@127.0.0.1:1/", *["text"] * (command == "send"))
+def test_a_url_is_no_queue_and_its_password_is_not_shown(shell: Shell, closed_port: int, command: str) -> None:
+    ran = shell.dibs(*command.split(), f"amqp://ann:s3cret@127.0.0.1:{closed_port}/", *["text"] * (command == "send"))
 
     assert ran.code == 2
     assert "Give it as --url" in ran.err

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -78,27 +79,27 @@ def test_it_fits_80_by_24_and_larger_and_follows_the_window(
 ) -> None:
     busy(shell, start_worker)
 
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("1 of 1 slots busy +[^–]*45% half way")
-    until(lambda: masked(tmux.screen) == AT_80)
+    tmux.wait_until(lambda screen: masked(screen) == AT_80)
 
     tmux.resize(120, 40)
-    until(lambda: AT_120 in tmux.screen)
+    tmux.wait_until(lambda screen: AT_120 in screen)
     assert len(tmux.screen.splitlines()) == 40
     assert tmux.screen.splitlines()[-1] == " p pause/resume   ↑↓ choose   Tab pane   ? help   q quit"
 
     tmux.resize(40, 10)
-    until(lambda: "WORKERS" not in tmux.screen and "▸ QUEUES" in tmux.screen)
+    tmux.wait_until(lambda screen: "WORKERS" not in screen and "▸ QUEUES" in screen)
 
     tmux.resize(80, 24)
-    until(lambda: masked(tmux.screen) == AT_80)
+    tmux.wait_until(lambda screen: masked(screen) == AT_80)
 
 
 def test_keys_pause_and_resume_a_queue_once_confirmed(
     shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux
 ) -> None:
     app, _ = busy(shell, start_worker)
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("▸ fragile")
 
     tmux.press("Down", "p")
@@ -124,7 +125,7 @@ def test_keys_cancel_what_runs_and_replay_what_is_dead(
     shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux
 ) -> None:
     app, running = busy(shell, start_worker)
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("45% half way")
 
     tmux.press("2", "Down")
@@ -137,11 +138,12 @@ def test_keys_cancel_what_runs_and_replay_what_is_dead(
 
     before = re.search(r"(\d\d:\d\d:\d\d)  dead   tasks.fail", tmux.screen)
     assert before is not None
+    until(lambda: time.strftime("%H:%M:%S", time.gmtime()) != before[1])  # the next death must look different
     tmux.press("3", "r")
     tmux.wait(r"Run tasks.fail .*\? y/n")
     tmux.press("y")
     tmux.wait("replayed tasks.fail")
-    until(lambda: re.search(f"{before[1]}  dead   tasks.fail", tmux.screen) is None)
+    tmux.wait_until(lambda screen: re.search(f"{before[1]}  dead   tasks.fail", screen) is None)
     tmux.wait("dead   tasks.fail")
 
 
@@ -149,7 +151,7 @@ def test_what_was_typed_before_the_question_could_be_seen_is_no_answer(
     shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux
 ) -> None:
     app, _ = busy(shell, start_worker)
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("▸ fragile")
 
     tmux._tmux("send-keys", "-l", "pypy")  # as from the clipboard
@@ -204,7 +206,7 @@ def test_a_stop_gives_the_terminal_back_and_a_term_ends_it(shell: Shell, tmux: T
 
 def test_a_file_that_is_gone_is_told_and_a_new_one_is_shown(shell: Shell, tmux: Tmux) -> None:
     shell.ok("send", "first", "x", DIBS_APP="")
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("▸ first")
 
     for path in shell.directory.glob("queue.db*"):
@@ -220,7 +222,7 @@ def test_colours_are_for_those_who_want_them(shell: Shell, tmux: Tmux) -> None:
     shell.make_dead("boom")
     colour = r"\x1b\[[\d;]*3[123]m"
 
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
     tmux.wait("ValueError: boom")
     assert re.search(colour, tmux.coloured)
     tmux.press("q")
@@ -247,7 +249,7 @@ def test_strangers_text_does_nothing_to_the_terminal(shell: Shell, tmux: Tmux) -
     shell.make_dead("\x1b[2J\x1b[31mred \x9b5mblink \u202eright")
     tmux.resize(160, 24)
 
-    tmux.type("dibs top")
+    tmux.type("dibs top --interval 0.3")
 
     tmux.wait(re.escape(r"ValueError: \x1b[2J\x1b[31mred \x9b5mblink \u202eright"))
     tmux.wait("QUEUES")

@@ -6,11 +6,12 @@ import os
 import re
 import subprocess
 import tempfile
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
-from tests.waiting import until
+from tests.waiting import PATIENCE
 
 
 class Tmux:
@@ -59,8 +60,15 @@ class Tmux:
 
     def wait(self, text: str, *, gone: bool = False) -> str:
         """Wait until this pattern is on the screen, or is not any more; return the screen."""
-        until(lambda: (re.search(text, self.screen) is None) == gone)
-        return self.screen
+        return self.wait_until(lambda screen: (re.search(text, screen) is None) == gone)
+
+    def wait_until(self, condition):
+        """Return the first screen that meets a condition. Each look starts a process, so looks are rare."""
+        deadline = time.monotonic() + PATIENCE
+        while not condition(screen := self.screen):
+            assert time.monotonic() < deadline, screen
+            time.sleep(0.1)
+        return screen
 
     def _tmux(self, *arguments: str) -> str:
         ran = subprocess.run(
@@ -69,6 +77,6 @@ class Tmux:
             capture_output=True,
             text=True,
             check=True,
-            timeout=20,
+            timeout=PATIENCE,
         )
         return ran.stdout
