@@ -10,7 +10,7 @@ import pytest
 from dibs.text import amount
 from dibs.top.cells import Line, plain, width_of
 from dibs.top.drawing import draw, share, snapshot
-from dibs.top.look import Look
+from dibs.top.look import Look, Rates
 from dibs.top.terminal import STYLES
 from dibs.top.view import Cursor, Deed, State, View
 from dibs.top.wording import moment
@@ -230,3 +230,28 @@ def test_every_style_is_one_that_a_terminal_has() -> None:
     }
 
     assert used <= STYLES.keys()
+
+
+@pytest.mark.parametrize(
+    ("count", "cells"),
+    [
+        (12_345, "12,345 12,345 12,345 12.3k 12.3k/s −12.3k/s 1"),
+        (99_999, "99,999 99,999 99,999 99k 99k/s −99k/s 1"),
+        (123_456, "123,456 123,456 123,456 123k 123k/s −123k/s 1"),
+        (1_234_567, "1.2M 1.2M 1.2M 1.2M 1.2M/s −1.2M/s 1"),
+    ],
+)
+def test_large_counts_stay_whole_and_apart(count, cells):
+    full = queue("full", ready=count, running=count, delayed=count, dead=count)
+    look = Look(at=NOW, queues=[full], workers=[worker(slots=100_000)], failures=[])
+
+    shown = text_of(draw(busy(look=look, rates=Rates({}, {"full": count}, {"full": -count})), 80, 24))
+
+    assert f"full {cells} " in " ".join(shown.split())
+    assert " 0/100000 " in shown
+
+
+def test_the_question_before_a_cancel_warns_about_other_jobs():
+    view = busy(state=State(question=Deed("cancel", "job-1", name="it")))
+
+    assert text_of(draw(view, 80, 24)).endswith(" Other jobs of its executor may be restarted.\n Cancel it? y/n")

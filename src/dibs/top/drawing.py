@@ -42,6 +42,7 @@ _QUESTIONS = {
     "cancel": "Cancel {}?",
     "replay": "Run {} again?",
 }
+_CANCEL_WARNING = "Other jobs of its executor may be restarted."
 _KEYS: dict[Pane, str] = {"queues": "p pause/resume", "workers": "c cancel", "failures": "r replay"}
 
 
@@ -54,7 +55,8 @@ def draw(view: View, width: int, height: int) -> list[Line]:
         detail = ""
     else:
         middle, detail = _panes(view, width, room)
-    foot = [((f" {detail}", "dim"),), _foot(view)]
+    is_cancel = view.state.question is not None and view.state.question.verb == "cancel"
+    foot = [((f" {_CANCEL_WARNING}", "warn") if is_cancel else (f" {detail}", "dim"),), _foot(view)]
     lines = [_head(view, width), _summary(view), *notice, *(middle + [()] * room)[:room], *foot]
     return [fit(line, width) for line in lines[:height]]
 

@@ -19,6 +19,8 @@ _BAR = 10
 _WIDE = 100
 #: Columns of the numbers behind a queue, and behind a worker.
 _QUEUE_NUMBERS, _WORKER_NUMBERS = 57, 39
+#: Columns of a worker's slots, unless they need more.
+_SLOTS = 7
 #: A table is as wide as its names need, and so wide at least: numbers stand near the name that they are about.
 _NARROWEST = 78
 
@@ -103,7 +105,7 @@ def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int
         (right(wording.number(info.ready), 8), ""),
         (right(wording.number(info.running), 8), "good" if info.running else "dim"),
         (right(wording.number(info.delayed), 8), "" if info.delayed else "dim"),
-        (right(wording.number(info.dead), 6), "bad" if info.dead else "dim"),
+        (right(wording.number(info.dead, 5), 6), "bad" if info.dead else "dim"),
         (right(wording.per_second(done), 8), "" if done else "dim"),
         (right(wording.change(rates.changes.get(info.name)), 9), "dim"),
         (right(wording.number(info.consumers), 10), "bad" if info.ready and not info.consumers else ""),
@@ -132,12 +134,13 @@ def busy(worker: Snapshot) -> int:
 
 def _workers(view: View, width: int) -> Body:
     found = view.look.workers if view.look else ()
-    room = max(_breadth(view, width) - _WORKER_NUMBERS, 20)
-    heads = right("slots", 7) + right("done", 8) + right("failed", 9)
+    slots = max([_SLOTS, *(len(f" {worker.slots}/{worker.slots}") for worker in found)])
+    room = max(_breadth(view, width) - _WORKER_NUMBERS - (slots - _SLOTS), 20)
+    heads = right("slots", slots) + right("done", 8) + right("failed", 9)
     heads += right("memory", 9) + right("up", 6)
     made: list[Row] = []
     for worker in found:
-        made.append(_worker(worker, view, room))
+        made.append(_worker(worker, view, room, slots))
         jobs = [job for executor in worker.executors for job in executor.running]
         # The right to start is given oldest first: what is beyond the slots is held ahead, about to run.
         begun = sorted(jobs, key=lambda job: job.since)[: worker.slots]
@@ -152,7 +155,7 @@ def _workers(view: View, width: int) -> Body:
     )
 
 
-def _worker(worker: Snapshot, view: View, room: int) -> Row:
+def _worker(worker: Snapshot, view: View, room: int, slots: int) -> Row:
     pace = view.rates.workers.get(worker.worker)
     memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     taken = busy(worker)
@@ -160,7 +163,7 @@ def _worker(worker: Snapshot, view: View, room: int) -> Row:
     failed = pace.failed if pace else None
     line = (
         *_filled(((name, "title"), (" ending" * worker.is_ending, "warn"), (f"  {queues}", "dim")), room),
-        (right(f"{taken}/{worker.slots}", 7), "good" if taken else "dim"),
+        (right(f"{taken}/{worker.slots}", slots), "good" if taken else "dim"),
         (right(wording.per_second(pace.done if pace else None), 8), ""),
         (right(wording.per_second(failed), 9), "bad" if failed else "dim"),
         (right(wording.megabytes(memory), 9), ""),

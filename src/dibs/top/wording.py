@@ -11,23 +11,24 @@ from dibs.text import amount
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"))
 
 
-def number(value: int | None) -> str:
-    """Return a count in at most seven columns; a dash where nobody can count."""
+def number(value: int | None, room: int = 7) -> str:
+    """Return a count in at most `room` columns, four or more; a dash if it is unknown."""
     if value is None:
         return "–"
-    for size, unit in ((10**9, "G"), (10**6, "M")):
-        if value >= size:
-            return f"{value / size:.1f}{unit}" if value < 100 * size else f"{value // size}{unit}"
-    return f"{value:,}"
+    forms = [f"{value:,}"]
+    for size, unit in ((10**3, "k"), (10**6, "M"), (10**9, "G"), (10**12, "T")):
+        if size <= value < 1000 * size:
+            forms += [f"{value / size:.1f}{unit}"] * (value < 100 * size) + [f"{value // size}{unit}"]
+    return next((form for form in forms if len(form) <= room), forms[-1])
 
 
 def per_second(value: float | None) -> str:
-    """Return a rate; a dash where it is not known yet."""
+    """Return a rate in at most seven columns; a dash where it is not known yet."""
     if value is None:
         return "–"
     if value < 0.05:
         return "0/s"
-    return f"{value:.1f}/s" if value < 9.95 else f"{number(round(value))}/s"
+    return f"{value:.1f}/s" if value < 9.95 else f"{number(round(value), 5)}/s"
 
 
 def change(value: float | None) -> str:
