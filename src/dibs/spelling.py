@@ -31,5 +31,10 @@ def nearest(name: str, known: Collection[str]) -> list[str]:
 
 def describe_unknown(kind: str, name: str, known: Collection[str]) -> str:
     """Return a message such as "No queue 'mial'. Did you mean 'mail'?"."""
+    return f"No {kind} {name!r}.{did_you_mean(name, known)}"
+
+
+def did_you_mean(name: str, known: Collection[str]) -> str:
+    """Return a sentence with the nearest names, to append to a message; nothing if no name is near."""
     suggestions = " or ".join(map(repr, nearest(name, known)))
-    return f"No {kind} {name!r}." + (f" Did you mean {suggestions}?" if suggestions else "")
+    return f" Did you mean {suggestions}?" if suggestions else ""

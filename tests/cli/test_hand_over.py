@@ -138,16 +138,14 @@ def test_a_module_that_can_not_be_imported_shows_its_traceback_once(
     assert "loading.py" not in ran.err
 
 
-def test_without_a_url_only_somebody_at_a_terminal_creates_the_file(shell: Shell) -> None:
+def test_without_a_url_the_default_file_is_created_with_one_warning(shell: Shell) -> None:
     shell.env["DIBS_URL"] = ""
 
-    said = shell.refused("send", "q", "x", code=1)
+    first, second = shell.ok("send", "q", "x"), shell.ok("send", "q", "x")
 
-    assert str(shell.directory / "dibs.db") in said
-    assert "DIBS_URL" in said
-    assert not (shell.directory / "dibs.db").exists()
-
-    assert shell.at_terminal("send", "q", "x", answer="").code == 0
+    assert str(shell.directory / "dibs.db") in first.err
+    assert "dibs worker" in first.err
+    assert second.err == ""
     assert (shell.directory / "dibs.db").exists()
 
 

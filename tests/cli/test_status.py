@@ -67,6 +67,19 @@ def test_without_an_app_all_queues_of_the_file_are_meant_and_a_worker_there_must
     assert ran.out.endswith("1 queue, 1 ready, 0 running, 0 delayed, 0 dead; paused: q; without consumers: q\n")
 
 
+def test_an_empty_queue_needs_a_worker_only_if_it_is_named(shell):
+    shell.make_dead("boom")
+    with closing(shell.open()) as app:
+        with closing(app.broker.consume(["letters"], limit=1)):
+            assert shell.ok("status", "--check", "--json").json()["without_consumers"] == []
+            assert shell.dibs("status", "--check", "fragile").code == 9
+            later = shell.ok("send", "fragile", "x", "--delay", "600").out.strip()
+            assert shell.dibs("status", "--check").code == 9
+            app.broker.cancel([later])
+
+        assert shell.dibs("status", "--check").code == 9
+
+
 def test_a_worker_of_another_namespace_in_the_file_serves_no_queue_of_ours(shell: Shell) -> None:
     shell.ok("send", "default", "x")
     with closing(connect(f"sqlite:///{shell.directory}/queue.db", namespace="reports")) as stranger:
@@ -78,8 +91,8 @@ def test_a_worker_of_another_namespace_in_the_file_serves_no_queue_of_ours(shell
     assert (ran.code, ran.out.endswith("without consumers: default\n")) == (9, True)
 
 
-def test_a_broker_that_is_not_there_is_one_line_and_another_code(shell: Shell) -> None:
-    shell.refused("status", "--check", DIBS_URL="amqp://127.0.0.1:1", DIBS_APP="tasks:app", code=1)
+def test_a_broker_that_is_not_there_is_one_line_and_another_code(shell: Shell, closed_port: int) -> None:
+    shell.refused("status", "--check", DIBS_URL=f"amqp://127.0.0.1:{closed_port}", DIBS_APP="tasks:app", code=1)
     shell.refused("status", DIBS_URL="sqlite:////nosuch/directory/queue.db", code=1)
 
 

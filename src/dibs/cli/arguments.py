@@ -11,8 +11,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from dibs.errors import BadArguments, UsageError
-from dibs.text import visible
+from dibs.cli.padding import has_padding, remove_padding
+from dibs.errors import UsageError
+from dibs.text import trimmed, visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 DECLINED = 3
 #: Seconds that a command waits for the broker: somebody is looking on.
 _PATIENCE = 5.0
+#: The largest count, and the longest wait in seconds. Larger values mean the same, but overflow in system calls.
+_LARGEST_COUNT, LONGEST_WAIT = 10**15, 10**9
 
 
 def add_broker(parser: argparse.ArgumentParser) -> None:
@@ -46,8 +49,8 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, hands_
     """Yield the app that is meant: the one that is named, or one without tasks; close it at the end.
 
     Only what hands jobs over makes a file that is not there: one that only looks would call a typo, or a volume that
-    is not mounted, an empty broker. The default file is made at a terminal alone, so that a misplaced cron job says
-    so instead of handing its jobs to nobody.
+    is not mounted, an empty broker. Stray spaces around the names in `options` are removed here, so read them
+    inside the block.
 
     Args:
         options: of the command.
@@ -65,15 +68,22 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, hands_
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
-    app.use(options.url, may_create=(has_terminal() or None) if hands_over else False, patience=patience)
+    app.use(options.url, may_create=None if hands_over else False, patience=patience)
+    warnings = logging.StreamHandler()
+    warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
+    if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself
+        logging.getLogger("dibs.producer").addHandler(warnings)
     try:
         if parse(app.url).scheme == "memory":  # what it can do would tell as well, but a server has to be asked that
             raise UsageError(
                 f"{app.broker.location} is in one process alone, so this command would only talk to itself. Name "
                 "another broker with --url or DIBS_URL."
             )
+        if has_padding(options):
+            remove_padding(options, app.broker, creates=hands_over)
         yield app
     finally:
+        logging.getLogger("dibs.producer").removeHandler(warnings)
         app.close()
 
 
@@ -131,9 +141,9 @@ def has_terminal() -> bool:
 
 def at_least_one(text: str) -> int:
     """Read an option that counts something."""
-    if not text.isdecimal() or int(text) < 1:
+    if not text.isdecimal() or float(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r}: must be a whole number, 1 or more.")
-    return int(text)
+    return int(min(float(text), _LARGEST_COUNT))
 
 
 def read_queue(text: str) -> str:
@@ -151,20 +161,7 @@ def read_interval(text: str) -> float:
         seconds = math.nan
     if not 0.1 <= seconds < math.inf:
         raise argparse.ArgumentTypeError(f"{text!r}: must be a number of seconds, 0.1 or more.")
-    return seconds
-
-
-def read_json(text: str, what: str) -> Any:
-    """Return a value that was typed as JSON.
-
-    Raises:
-        BadArguments: it is none; the text shows where, and how a string is written.
-    """
-    try:
-        return json.loads(text)
-    except ValueError as error:
-        hint = "" if text[:1] in {"[", "{", '"'} else f" A string needs its quotes: '{json.dumps(text)}'."
-        raise BadArguments(f"{what} is no JSON: {text!r} ({error}).{hint}") from None
+    return min(seconds, LONGEST_WAIT)
 
 
 def confirm(options: argparse.Namespace, question: str) -> bool:
@@ -176,8 +173,8 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
         return False
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)  # stdout may be a file that a program reads
     try:
-        return input().strip().lower() in {"y", "yes"}
-    except EOFError:
+        return trimmed(input()).lower() in {"y", "yes"}
+    except (EOFError, UnicodeDecodeError):
         return False
 
 

@@ -11,11 +11,12 @@ from dibs.text import visible
 
 _DESCRIPTION = """\
 Cancel jobs. Those that wait never run; those that run are ended by their worker: a coroutine is cancelled, a function
-interrupted, and what heeds neither loses its executor. A cancel that comes too late changes nothing.
+interrupted, and what heeds neither loses its executor, whose other jobs are then restarted.
+A cancel that comes too late changes nothing.
 """
 _SAID: dict[CancelAnswer, str] = {
     "cancelled": "cancelled",
-    "requested": "requested: a worker carries it out, should the job not end before",
+    "requested": "requested: a worker ends it; if it is running, other jobs of its executor may be restarted",
     "over": "over: it had ended already",
     "unknown": "unknown",
 }
@@ -31,8 +32,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Cancel them, and say what happened to each."""
-    ids = list(dict.fromkeys(options.ids))
     with open_app(options) as app:
+        ids = list(dict.fromkeys(options.ids))
         for job_id in ids:
             app.job(job_id)  # tells an id that can't be one before anything is done
         answers = app.broker.cancel(ids)

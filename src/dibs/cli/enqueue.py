@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING
+import json
+from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import open_app, read_json
+from dibs.cli.arguments import open_app
+from dibs.commands import shell
 from dibs.errors import BadArguments, UnknownTask
+from dibs.spelling import full_task_name
+from dibs.text import trimmed
 
 if TYPE_CHECKING:
-    from dibs.app import Dibs
     from dibs.task import AnyTask
+
+#: An error repeats at most so many characters of an argument.
+_SHOWN = 200
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -28,15 +34,17 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Hand the job over and print its id."""
-    module, colon, rest = options.task.partition(":")
+    module, colon, rest = options.task.lstrip().partition(":")
     attribute, dot, name = rest.partition(".")
     if not (colon and dot and name):
         raise UnknownTask(f"{options.task!r} names no task. Write module:app.task, e.g. shop:app.resize.")
-    args = [read_json(text, f"Argument {number}") for number, text in enumerate(options.args, 1)]
+    args = [_read_json(text, f"Argument {number}") for number, text in enumerate(options.args, 1)]
     kwargs = dict(_read_keyword(text) for text in options.kw)
     options.app = f"{module}:{attribute}"
     with open_app(options, hands_over=True) as app:
-        task = _find(app, name).using(queue=options.queue, delay=options.delay, id=options.id)
+        task = app.get_task(full_task_name(name, app.tasks))
+        args, kwargs = _with_exact_decimals(task, args, kwargs)
+        task = task.using(queue=options.queue, delay=options.delay, id=options.id)
         print(task.enqueue(*args, **kwargs).id)
     return 0
 
@@ -45,10 +53,59 @@ def _read_keyword(text: str) -> tuple[str, object]:
     name, equals, value = text.partition("=")
     if not equals:
         raise BadArguments(f"--kw {text!r}: write NAME=JSON, e.g. --kw width=200.")
-    return name, read_json(value, f"--kw {name}")
+    return trimmed(name), _read_json(trimmed(value), f"--kw {name}")
 
 
-def _find(app: Dibs, name: str) -> AnyTask:
-    """Return the task by its name, or by its function's name where only one has it."""
-    ending = [task for task in app.tasks.values() if task.name.endswith(f".{name}")]
-    return ending[0] if name not in app.tasks and len(ending) == 1 else app.get_task(name)
+class _Typed(float):
+    """A JSON number with a fraction or exponent, which remembers its digits."""
+
+    def __init__(self, digits: str) -> None:
+        self.digits = digits
+
+
+def _read_json(text: str, what: str) -> Any:
+    try:
+        return json.loads(text, parse_float=_Typed)
+    except RecursionError:
+        raise BadArguments(f"{what} is nested too deeply.") from None
+    except json.JSONDecodeError as error:
+        hint = ""
+        if text[error.pos : error.pos + 1] in set("“”„‘’'"):
+            hint = ' JSON needs straight double quotes (").'
+        elif text[:1] not in {"[", "{", '"'} and len(text) <= _SHOWN:
+            hint = f" A string needs its quotes: {shell(json.dumps(text, ensure_ascii=False))}"
+        shown = text if len(text) <= _SHOWN else f"{text[:_SHOWN]}…"
+        raise BadArguments(f"{what} is no JSON: {shown!r} ({error}).{hint}") from None
+    except ValueError:
+        raise BadArguments(f"{what} has a number with too many digits.") from None
+
+
+def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    """Return `[args, kwargs]` with the typed digits, as text, wherever the task will read a `Decimal`."""
+    from decimal import Decimal  # noqa: PLC0415
+
+    import msgspec  # noqa: PLC0415
+
+    def restore(typed: Any, read: Any) -> Any:
+        if isinstance(typed, _Typed):
+            return typed.digits if isinstance(read, Decimal) else float(typed)
+        if isinstance(typed, list):
+            items = read if isinstance(read, list | tuple) and read else [None]  # a set may have become shorter
+            return [restore(item, items[place % len(items)]) for place, item in enumerate(typed)]
+        if isinstance(typed, dict):
+            return {
+                key: restore(item, read.get(key) if isinstance(read, dict) else None) for key, item in typed.items()
+            }
+        return typed
+
+    def fields(value: Any) -> Any:
+        return value.model_dump(by_alias=True) if hasattr(value, "model_dump") else str(value)
+
+    try:
+        plain_args, plain_kwargs = restore([args, kwargs], None)
+        task.signature.encode(plain_args, plain_kwargs)  # names the parameter that does not fit
+        decoded = task.signature.decode(json.dumps({"args": plain_args, "kwargs": plain_kwargs}).encode())
+        read = msgspec.to_builtins(decoded, builtin_types=(Decimal,), str_keys=True, enc_hook=fields)
+        return restore([args, kwargs], read)
+    except RecursionError:
+        raise BadArguments("The arguments are nested too deeply.") from None

@@ -6,9 +6,15 @@ An unknown name is not an error: a script may ask for a task that has no jobs ye
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
-from dibs.spelling import describe_unknown, full_task_name
+from dibs.errors import UnknownQueue
+from dibs.spelling import describe_unknown, did_you_mean, full_task_name
+
+if TYPE_CHECKING:
+    from dibs.broker import Broker
 
 
 def resolve_task(name: str, known: Collection[str]) -> str:
@@ -22,3 +28,16 @@ def warn_if_unknown(kind: str, name: str, known: Collection[str]) -> None:
     """Write the nearest known name to standard error, unless `name` itself is known."""
     if name not in known:
         print(f"dibs: {describe_unknown(kind, name, known)}", file=sys.stderr)
+
+
+@contextmanager
+def suggesting_queues(broker: Broker, names: Collection[str], declared: Collection[str] = ()) -> Iterator[None]:
+    """Add the nearest name to an `UnknownQueue` about one of `names`."""
+    try:
+        yield
+    except UnknownQueue:
+        existing = [info.name for info in broker.queues([*names, *declared])]
+        for name in names:
+            if name not in existing and (hint := did_you_mean(name, existing)):
+                raise UnknownQueue(f"There is no queue {name!r} in {broker.location}.{hint}") from None
+        raise

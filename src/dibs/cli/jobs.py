@@ -10,13 +10,16 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli import lives
-from dibs.cli.arguments import add_broker, add_json, at_least_one, open_app, print_json, print_table
+from dibs.cli.arguments import add_broker, add_json, at_least_one, find_workers, open_app, print_json, print_table
 from dibs.cli.catching_up import catching_up
+from dibs.cli.filters import resolve_task, warn_if_unknown
 from dibs.cli.shown import cut, read_span
+from dibs.commands import command
 from dibs.errors import UsageError
 from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page
 
 if TYPE_CHECKING:
+    from dibs.app import Dibs
     from dibs.ledger.ledger import Ledger
 
 _PAGE = 500
@@ -40,12 +43,12 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         help=f"only those in it: {', '.join(STATUSES)}; may be repeated",
     )  # fmt: skip
     parser.add_argument("-q", "--queue", metavar="QUEUE", help="only those of this queue")
-    parser.add_argument("--task", metavar="TASK", help="only those of this task")
+    parser.add_argument("--task", metavar="TASK", help="only those of this task, by its full or short name")
     parser.add_argument(
         "--since", type=read_span, metavar="AGE", help="only what was handed over, began or ended since: 15m, 2h, 7d"
     )
     parser.add_argument("--limit", type=at_least_one, metavar="N", default=50, help="how many (50)")
-    parser.add_argument("--after", metavar="CURSOR", help="go on where a list before ended")
+    parser.add_argument("--after", dest="cursor", metavar="CURSOR", help="go on where a list before ended")
     parser.add_argument("-f", "--follow", action="store_true", help="show what happens from now on, too, as it does")
     add_broker(parser)
     add_json(parser)
@@ -54,17 +57,29 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the list, and what happens afterwards if asked."""
-    if options.follow and options.after is not None:
+    if options.follow and options.cursor is not None:
         raise UsageError("--follow goes on with what is new, and --after with what is old: give one of them.")
     with open_app(options) as app:
         ledger = app.broker.ledger
+        with catching_up(ledger):
+            _check_filters(app, options)
+            page = _find(ledger, options)
         if options.follow:
-            _follow(ledger, options)
+            _follow(ledger, page, options)
         else:
-            with catching_up(ledger):
-                page = _find(ledger, options)
             _print(page, options)
     return 0
+
+
+def _check_filters(app: Dibs, options: argparse.Namespace) -> None:
+    """Complete a short task name, and warn about names that match nothing."""
+    ledger, queue, task = app.broker.ledger, options.queue, options.task
+    if queue is not None and queue not in (queues := app.queue_names | ledger.queues()):
+        warn_if_unknown("queue", queue, queues.union(*(worker.queues for worker in find_workers(app) or ())))
+    # Listing the tasks reads every job, so the cheap ways to recognise a name come first.
+    if task is not None and task not in app.tasks and not ledger.jobs(JobSelection(task=task), limit=1).jobs:
+        served = (worker.tasks or () for worker in find_workers(app) or ())
+        options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
 
 
 def _selection(options: argparse.Namespace, since: int | None = None) -> JobSelection:
@@ -84,13 +99,13 @@ def _find(ledger: Ledger, options: argparse.Namespace) -> Page:
     """Return as many as are asked for, however many pages that takes."""
     import msgspec  # noqa: PLC0415
 
-    selection, after = _selection(options), options.after
+    selection, after = _selection(options), options.cursor
     found: list[JobInfo] = []
     while True:
         page = ledger.jobs(selection, limit=min(_PAGE, options.limit - len(found)), after=after)
         found += page.jobs
         after = page.next
-        if after is None or page.is_cut or len(found) >= options.limit:
+        if after is None or page.is_cut or options.follow or len(found) >= options.limit:
             return msgspec.structs.replace(page, jobs=found)
 
 
@@ -106,7 +121,18 @@ def _print(page: Page, options: argparse.Namespace) -> None:
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
         why = "Looking took too long, so this may not be all" if page.is_cut else "There are more"
-        print(f"{why}: go on with --after {page.next}, or give --limit or a narrower filter.", file=sys.stderr)
+        next_page = command(
+            "jobs",
+            state=options.states,
+            queue=options.queue,
+            task=options.task,
+            since=None if options.since is None else f"{options.since:.0f}s",
+            limit=options.limit,
+            app=options.app or None,
+            url=options.url,
+            after=page.next,
+        )
+        print(f"{why}. Continue with: {next_page}", file=sys.stderr)
 
 
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
@@ -123,13 +149,11 @@ def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
     return [{name: value for name, value in row.items() if name not in left_out} for row in rows]
 
 
-def _follow(ledger: Ledger, options: argparse.Namespace) -> None:
+def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
     """Print a line for each step of each job, until somebody has seen enough."""
     from dibs.message import now_ms  # noqa: PLC0415
 
     seen: dict[str, tuple[str, int]] = {}
-    with catching_up(ledger):
-        page = ledger.jobs(_selection(options), limit=min(options.limit, _PAGE))
     for info in reversed(page.jobs):
         seen[info.id] = (info.status, info.attempt)
         _print_step(info, is_json=options.json)

@@ -14,8 +14,9 @@ import os
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from typing import NoReturn, TextIO
+from typing import TextIO
 
+from dibs.cli.parser import Parser
 from dibs.cli.shown import cut
 from dibs.errors import (
     BrokerError,
@@ -138,16 +139,9 @@ def _drop_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-class _Parser(argparse.ArgumentParser):
-    """Repeats what it can't read, but not a password in it."""
-
-    def error(self, message: str) -> NoReturn:
-        super().error(mask(message))
-
-
 def _parser(wanted: str = "") -> argparse.ArgumentParser:
     """Return what reads the command line. Where it begins with a command, no other one is loaded."""
-    parser = _Parser(
+    parser = Parser(
         prog="dibs",
         description="A work queue: hand jobs over, let any number of workers compete for them.",
         epilog=_EXIT_CODES,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import sys
 import time
@@ -11,6 +12,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import DECLINED, add_json, add_yes, confirm, print_json, print_table
+from dibs.cli.filters import suggesting_queues
+from dibs.cli.padding import remove_padding
 from dibs.text import visible
 
 if TYPE_CHECKING:
@@ -44,7 +47,11 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     until.add_argument("--wait", action="store_true", help="go on until nothing is running in the source")
     until.add_argument("--follow", action="store_true", help="go on until Ctrl-C, for producers that are still there")
     until.add_argument("--dry-run", action="store_true", help="only show what there is to carry")
-    parser.add_argument("--app", help="module:app, for its namespace and queues (default: $DIBS_APP)")
+    parser.add_argument(
+        "--app",
+        default=os.environ.get("DIBS_APP"),
+        help="module:app, for its namespace and queues (default: $DIBS_APP)",
+    )
     add_json(parser)
     add_yes(parser)
     parser.set_defaults(run=run)
@@ -61,7 +68,8 @@ def run(options: argparse.Namespace) -> int:
         types = {queue.name: queue for queue in declared}
         mover = Mover(origin, target, types=types, on_doubt=_tell_doubt, on_progress=bar.show)
         names = _names(options, origin, types)
-        found, running = mover.look(names)
+        with suggesting_queues(origin, names, types):
+            found, running = mover.look(names)
         if options.dry_run:
             _show_plan(options, found, running)
             return 0
@@ -83,15 +91,13 @@ def run(options: argparse.Namespace) -> int:
 def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Queue]]]:
     """Yield both brokers, in the app's namespace where one is named, and how its queues are to be made."""
     import logging  # noqa: PLC0415
-    import os  # noqa: PLC0415
     from contextlib import ExitStack, closing  # noqa: PLC0415
 
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
-    name = options.app or os.environ.get("DIBS_APP")
-    app = load_app(name) if name else None
+    app = load_app(options.app) if options.app else None
     namespace = app.namespace if app is not None else ""
     with ExitStack() as stack:
         origin, target = (
@@ -112,6 +118,7 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
     from dibs.errors import UsageError  # noqa: PLC0415
 
     if options.queues:
+        remove_padding(options, origin)
         return list(dict.fromkeys(options.queues))
     if origin.capabilities.lists_queues:
         return ()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dibs.cli.arguments import add_broker, open_app, read_queue, tell
+from dibs.cli.filters import warn_if_unknown
 from dibs.names import check_queue_name
 
 
@@ -25,10 +26,13 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Do it, and say so for each."""
-    names = [check_queue_name(name) for name in dict.fromkeys(options.queues)]
+    for name in options.queues:
+        check_queue_name(name)
     with open_app(options) as app:
+        names = list(dict.fromkeys(options.queues))
         known = {info.name: info.is_paused for info in app.broker.queues(app.queue_names | set(names))}
         for name in names:
+            warn_if_unknown("queue", name, known)
             if options.is_pause:
                 app.broker.pause(name)
                 tell(f"paused {name}" + " (there is no such queue yet)" * (name not in known))

@@ -20,6 +20,8 @@ from dibs.cli.arguments import (
     read_queue,
     table,
 )
+from dibs.commands import command
+from dibs.spelling import did_you_mean
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -53,9 +55,10 @@ def run(options: argparse.Namespace) -> int:
     """Print the table, once or again and again."""
     with open_app(options) as app:
         names = find_queues(app, options.names)
+        found = _look(app, names)
+        _report_missing(app, {info.name for info in found}, options)
         if options.watch is not None:
             _watch(app, names, options)
-        found = _look(app, names)
         location = app.broker.location
     if options.json:
         print_json(_builtins(found))
@@ -68,6 +71,13 @@ def _look(app: Dibs, names: Collection[str]) -> list[QueueInfo]:
     from dibs.broker import attended  # noqa: PLC0415
 
     return attended(app.broker.queues(names), find_workers(app) or ())
+
+
+def _report_missing(app: Dibs, shown: set[str], options: argparse.Namespace) -> None:
+    for name in sorted(app.queue_names.union(options.names) - shown):
+        doctor = command("doctor", name, app=options.app or None, url=options.url)
+        hint = "" if name in app.queue_names else did_you_mean(name, shown)
+        print(f"dibs: Queue {name!r} is missing or unavailable.{hint} For the cause, run: {doctor}", file=sys.stderr)
 
 
 def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> None:

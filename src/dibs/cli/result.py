@@ -7,7 +7,7 @@ import math
 import sys
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import add_broker, open_app
+from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
 from dibs.cli.shown import pretty
 from dibs.errors import JobFailed
 from dibs.text import visible
@@ -41,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
         app.job(options.id)  # tells an id that can't be one
         job: Job[bytes] = Job(options.id, _Plain(app.broker))
         try:
-            result = job.result(None if math.isinf(options.wait) else options.wait)
+            result = job.result(None if options.wait > LONGEST_WAIT else options.wait)
         except JobFailed as error:
             if error.type_name:
                 print(visible(error.traceback.rstrip()), file=sys.stderr)

@@ -1,10 +1,24 @@
-"""`dibs send`: hand over plain messages."""
+"""`dibs send`: publish plain messages, from the command line or from standard input."""
 
 from __future__ import annotations
 
 import argparse
+import sys
+from typing import TYPE_CHECKING
 
-from dibs.cli.arguments import add_broker, open_app, read_queue, tell
+from dibs.cli.arguments import add_broker, has_terminal, open_app, read_queue, tell
+from dibs.cli.lines import read_lines
+from dibs.commands import command
+from dibs.errors import DibsError, UsageError
+from dibs.text import trimmed
+
+if TYPE_CHECKING:
+    from dibs.app import Dibs
+
+#: Lines per commit or round trip.
+_BATCH = 500
+#: Input without line ends must not fill the memory.
+_LONGEST_LINE = 128 * 1024 * 1024
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -15,17 +29,47 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         description="Hand over plain messages, one per TEXT. Without --app, a queue that does not exist is made.",
     )
     parser.add_argument("queue", type=read_queue, metavar="QUEUE")
-    parser.add_argument("texts", nargs="+", metavar="TEXT")
+    parser.add_argument("texts", nargs="*", default=[], metavar="TEXT")
+    parser.add_argument("--stdin", action="store_true", help="send one message per line of standard input")
     parser.add_argument("--delay", type=float, metavar="SECONDS", help="before it may start")
     add_broker(parser)
-    parser.set_defaults(run=run)
+    parser.set_defaults(run=run, refuse=parser.error)
 
 
 def run(options: argparse.Namespace) -> int:
     """Hand the messages over and print their ids."""
+    if options.stdin == bool(options.texts):
+        options.refuse("give either TEXT or --stdin")
     with open_app(options, hands_over=True) as app:
         if not options.app:
             app.queue(options.queue)
+        if options.stdin:
+            _send_lines(app, options)
         for text in options.texts:
             tell(app.send(options.queue, text, delay=options.delay))
+    if "-" in options.texts and not has_terminal():
+        instead = command(
+            "send", options.queue, stdin=True, delay=options.delay, app=options.app or None, url=options.url
+        )
+        print(f"dibs: Sent '-' as text. To send the lines of standard input, use: {instead}", file=sys.stderr)
     return 0
+
+
+def _send_lines(app: Dibs, options: argparse.Namespace) -> None:
+    from dibs.task import Options  # noqa: PLC0415
+
+    if sys.stdin is None:
+        raise UsageError("--stdin: standard input is closed.")
+    sending = Options(queue=options.queue, delay=options.delay)
+    done = 0
+    try:
+        for lines in read_lines(sys.stdin.fileno(), longest=_LONGEST_LINE):
+            for start in range(0, len(lines), _BATCH):
+                batch = lines[start : start + _BATCH]
+                if ids := app._send_all(filter(trimmed, batch), sending):  # noqa: SLF001 -- not public API
+                    tell("\n".join(ids))
+                done += len(batch)
+    except (DibsError, KeyboardInterrupt):
+        if done:
+            print(f"dibs: Sent standard input up to line {done}.", file=sys.stderr)
+        raise

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, find_workers, open_app, print_json, read_queue, require_queues
 from dibs.cli.shown import count
 from dibs.names import check_queue_name
+from dibs.spelling import did_you_mean
 from dibs.text import visible
 
 if TYPE_CHECKING:
@@ -26,7 +28,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         "status",
         help="say in a line whether all is well",
         description="Say whether the broker answers, how many workers there are, how much waits, and which queues "
-        "nobody consumes: those that are named, else the app's, else all that the broker can list.",
+        "nobody consumes: those that are named, else the app's, else all that have unfinished jobs.",
     )
     parser.add_argument("names", nargs="*", type=read_queue, metavar="QUEUE", help="these queues only")
     parser.add_argument(
@@ -40,9 +42,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print it, and tell by the exit code what is asked for."""
-    names = [check_queue_name(name) for name in options.names]
+    for name in options.names:
+        check_queue_name(name)
     with open_app(options, patience=_PATIENCE) as app:
-        status = _look(app, names)
+        status = _look(app, options.names)
     if options.json:
         print_json(status)
     else:
@@ -57,9 +60,18 @@ def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
     wanted = set(names) or set(app.queue_names)
     require_queues(app, wanted)
     found = {info.name: info for info in attended(app.broker.queues(wanted), workers or ())}
+    for name in names:
+        if name not in found and name not in app.queue_names:
+            hint = did_you_mean(name, set(found).union(*(worker.queues for worker in workers or ())) - {name})
+            print(f"dibs: Queue {name!r} is missing or unavailable.{hint}", file=sys.stderr)
     meant = sorted(wanted or found)
     shown = [found[name] for name in meant if name in found]
     unattended = [name for name in meant if name not in found or not found[name].consumers]
+    if not wanted and any(info.consumers for info in shown):
+        # The broker remembers every queue that was ever named. Only those with unfinished jobs need a worker.
+        unattended = [
+            info.name for info in shown if not info.consumers and (info.ready or info.running or info.delayed)
+        ]
     return {
         "broker": app.broker.location,
         "ok": not unattended and (bool(meant) or bool(workers)),

@@ -1,0 +1,68 @@
+"""The argument parser of every command: it cleans values, and accepts options anywhere among the arguments."""
+
+from __future__ import annotations
+
+import argparse
+import functools
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
+from dibs.text import trimmed, visible
+from dibs.url import mask
+
+#: The messages of `dibs send` are data. The dashboard's files are looked up as typed first.
+_VERBATIM = frozenset({"texts", "token", "password"})
+
+
+class Parser(argparse.ArgumentParser):
+    """An `ArgumentParser` for values as people type and paste them. Its errors never show a password."""
+
+    _may_intermix = True
+
+    def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
+        """Add an argument whose values are cleaned before they are read. That includes a default that is text."""
+        action = super().add_argument(*names, **settings)
+        if action.nargs != 0 and action.dest not in _VERBATIM:
+            action.type = _cleaning(settings.get("type", str), action.dest)
+        return action
+
+    def add_subparsers(self, **settings: Any) -> Any:
+        """Add commands. argparse cannot intermix those, so each command's own parser does it."""
+        self._may_intermix = False
+        return super().add_subparsers(**settings)
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Parse the words, also if an option interrupts a list of arguments."""
+        # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
+        options, rest = super().parse_known_args(args, namespace)
+        if not rest or not self._may_intermix:
+            return options, rest
+        self._may_intermix = False  # it calls this method
+        try:
+            return self.parse_known_intermixed_args(args)
+        finally:
+            self._may_intermix = True
+
+    def error(self, message: str) -> NoReturn:
+        """Print the usage and the message, and exit with 2."""
+        hint = "" if message.isprintable() else " (remove the invisible character, such as a Windows line end)"
+        super().error(visible(mask(message)) + hint)
+
+
+def _cleaning(read: Callable[[str], Any], option: str) -> Callable[[str], Any]:
+    @functools.wraps(read, updated=())  # argparse names the type in its errors
+    def clean_and_read(text: str) -> Any:
+        return read(_clean(text, option))
+
+    return clean_and_read
+
+
+def _clean(text: str, option: str) -> str:
+    if option not in {*QUEUE_OPTIONS, *ID_OPTIONS, "task", "reason"}:
+        return trimmed(text)
+    if any("\ud800" <= sign <= "\udfff" for sign in text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8 text.")
+    # A plain space may belong to a name, and any character to an id from another client. `dibs.cli.padding` and
+    # `dibs.spelling` decide once the existing names are known.
+    return text if option in ID_OPTIONS or (text.isprintable() and option != "reason") else trimmed(text)
