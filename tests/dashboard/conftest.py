@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import shutil
 from collections.abc import Iterator
 
+import httpx
+import jinja2
 import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 
 from tests.dashboard.scenes import Scene
+from tests.waiting import PATIENCE
 
 #: It asks nobody outside for anything. Its profile is a new and empty one.
 FLAGS = [
@@ -20,7 +24,22 @@ FLAGS = [
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    "--disable-software-rasterizer",
+    "--js-flags=--no-opt --no-maglev --no-sparkplug",  # compiled code would look like growth of the heap
 ]
+
+
+_SSL_CONTEXT = functools.cache(httpx.create_ssl_context)
+
+
+@pytest.fixture(autouse=True)
+def shared_setup(monkeypatch, caches):
+    """Compile the templates and load the certificates once, not for each dashboard and client."""
+    compiled = jinja2.FileSystemBytecodeCache(caches)
+    monkeypatch.setattr(
+        "dibs.dashboard.view.Environment", functools.partial(jinja2.Environment, bytecode_cache=compiled)
+    )
+    monkeypatch.setattr("httpx._transports.default.create_ssl_context", _SSL_CONTEXT)
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +47,7 @@ def browser() -> Iterator[Browser]:
     """The system's own Chromium. Playwright runs an event loop on this thread, so it must end with the file."""
     found = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
     assert found, "There is no Chromium. tools/setup system installs it."
-    expect.set_options(timeout=20_000)
+    expect.set_options(timeout=PATIENCE * 1000)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=found, args=FLAGS)
         yield browser

@@ -9,10 +9,17 @@ from typing import Any, Literal
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page
 
+from tests.waiting import PATIENCE
+
 Mode = Literal["light", "dark", "phone"]
 MODES: tuple[Mode, ...] = ("light", "dark", "phone")
-#: What of the checker's findings is not let pass.
-_SERIOUS = {"serious", "critical"}
+#: Runs the rules whose findings are serious. Returning all results would cost more than checking.
+_CHECK = """async (tags) => {
+    const minor = axe._audit.rules.filter((rule) => !rule.enabled || ["minor", "moderate"].includes(rule.impact));
+    const rules = Object.fromEntries(minor.map((rule) => [rule.id, { enabled: false }]));
+    const found = await axe.run({ rules, resultTypes: ["violations"], ...(tags && { runOnly: tags }) });
+    return found.violations.filter((each) => ["serious", "critical"].includes(each.impact));
+}"""
 
 
 class Eye:
@@ -21,9 +28,13 @@ class Eye:
     def __init__(self, page: Page) -> None:
         self.page = page
         self.complaints: list[str] = []
-        page.on("console", lambda said: self.complaints.append(said.text) if said.type == "error" else None)
-        page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        page.on("dialog", lambda dialog: self.complaints.append(f"dialog: {dialog.message}"))
+        self.listeners = {
+            "console": lambda said: self.complaints.append(said.text) if said.type == "error" else None,
+            "pageerror": lambda error: self.complaints.append(str(error)),
+            "dialog": lambda dialog: self.complaints.append(f"dialog: {dialog.message}"),
+        }
+        for event, listener in self.listeners.items():
+            page.on(event, listener)
 
     def open(self, url: str, status: int = 200) -> Page:
         """Load a page and see its first news come."""
@@ -32,13 +43,26 @@ class Eye:
         assert answer.status == status, f"{url}: {answer.status}"
         return self.page
 
+    def switch(self, mode):
+        """Show the page in another mode. Modes differ in style only, so it need not be loaded again."""
+        self.page.emulate_media(color_scheme="dark" if mode == "dark" else "light")
+        self.page.set_viewport_size(
+            {"width": 375, "height": 740} if mode == "phone" else {"width": 1280, "height": 800}
+        )
+
+    def check_modes(self):
+        """Run `check` in each mode, and end in the light one."""
+        for mode in reversed(MODES):
+            self.switch(mode)
+            self.check()
+
     def is_live(self) -> bool:
         """Tell whether the page gets news."""
         return self.page.locator("#live").get_attribute("data-state") == "live"
 
     def wait_live(self) -> Page:
         """Wait until the page gets news."""
-        self.page.locator("#live[data-state=live]").wait_for(timeout=15_000)
+        self.page.locator("#live[data-state=live]").wait_for()
         return self.page
 
     def check(self) -> None:
@@ -47,25 +71,32 @@ class Eye:
         assert self.page.evaluate("window.hit") is None
         assert self.page.evaluate("document.documentElement.scrollWidth - innerWidth") <= 0, self.page.url
 
-    def check_access(self) -> None:
+    def check_access(self, *, colours_only=False) -> None:
         """See that the accessibility checker finds nothing serious, contrast included."""
-        found = [each for each in Axe().run(self.page).response["violations"] if each["impact"] in _SERIOUS]
+        if not self.page.evaluate("'axe' in window"):
+            self.page.evaluate(Axe().axe_script)
+        found = self.page.evaluate(_CHECK, ["cat.color"] if colours_only else None)
         assert not found, "\n".join(_say(self.page.url, each) for each in found)
 
 
 @contextmanager
 def eye(browser: Browser, mode: Mode = "light", **options: Any) -> Iterator[Eye]:
-    """Open a tab of its own, with no cookies."""
-    context = browser.new_context(
-        color_scheme="dark" if mode == "dark" else "light",
-        viewport={"width": 375, "height": 740} if mode == "phone" else {"width": 1280, "height": 800},
-        **options,
-    )
-    context.set_default_timeout(15_000)
+    """Lend an empty tab without cookies. A new tab is expensive, so one is reused unless there are `options`."""
+    context = browser.contexts[0] if browser.contexts and not options else browser.new_context(**options)
+    context.set_default_timeout(PATIENCE * 1000)
+    page = context.pages[0] if context.pages else context.new_page()
+    tab = Eye(page)
+    tab.switch(mode)
     try:
-        yield Eye(context.new_page())
+        yield tab
     finally:
-        context.close()
+        if options or len(context.pages) != 1:
+            context.close()
+        else:
+            page.goto("about:blank")
+            context.clear_cookies()
+            for event, listener in tab.listeners.items():
+                page.remove_listener(event, listener)
 
 
 def _say(url: str, found: dict[str, Any]) -> str:

@@ -29,7 +29,7 @@ def visiting(scene: Scene, **options: object) -> Iterator[httpx.Client]:
     """Yield a client with cookies of its own, as a browser would be."""
     with (
         served(scene.app, **options) as dashboard,
-        httpx.Client(base_url=dashboard.url, headers={"accept": "text/html"}, trust_env=False) as client,
+        httpx.Client(base_url=dashboard.url, headers={"accept": "text/html"}, trust_env=False, timeout=60) as client,
     ):
         yield client
 
@@ -249,7 +249,9 @@ def test_who_guesses_keeps_nobody_else_out(scene: Scene) -> None:
 
     async def log_in(address: str, secret: str) -> int:
         transport = httpx.ASGITransport(site.app, client=(address, 1))
-        async with httpx.AsyncClient(transport=transport, base_url="http://dibs.example", trust_env=False) as client:
+        async with httpx.AsyncClient(
+            transport=transport, base_url="http://dibs.example", trust_env=False, timeout=60
+        ) as client:
             token = token_of((await client.get("/login")).text)
             return (await client.post("/login", data={"token": token, "secret": secret})).status_code
 

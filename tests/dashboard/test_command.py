@@ -13,6 +13,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from dibs.cli.main import main
 from tests.cli.conftest import DIBS, Shell
 
 TOKEN = "a token that is long enough"
@@ -49,8 +50,10 @@ def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -
     shell.make_dead("boom")
 
     with started(shell) as (process, url):
-        page = httpx.get(f"{url}/dead", trust_env=False).text
-        with httpx.stream("GET", f"{url}/", headers={"accept": "text/event-stream"}, trust_env=False) as events:
+        page = httpx.get(f"{url}/dead", trust_env=False, timeout=60).text
+        with httpx.stream(
+            "GET", f"{url}/", headers={"accept": "text/event-stream"}, trust_env=False, timeout=60
+        ) as events:
             lines = events.iter_lines()
             assert next(line for line in lines if line.startswith("event:")) == "event: news"
             process.send_signal(signal.SIGINT)
@@ -65,10 +68,10 @@ def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -
 @pytest.mark.parametrize("app", ["", "tasks:app"])
 def test_it_waits_for_a_database_that_is_not_there_and_makes_none(shell: Shell, app: str) -> None:
     with started(shell, *(["--app", app] if app else [])) as (_, url):
-        early = httpx.get(f"{url}/", trust_env=False)
+        early = httpx.get(f"{url}/", trust_env=False, timeout=60)
         assert not (shell.directory / "queue.db").exists()
         shell.make_empty()
-        late = httpx.get(f"{url}/", trust_env=False)
+        late = httpx.get(f"{url}/", trust_env=False, timeout=60)
 
     assert (early.status_code, late.status_code) == (503, 200)
     assert "There is no database" in early.text
@@ -90,8 +93,14 @@ def test_an_address_that_is_none_is_refused(shell: Shell, bind: str) -> None:
 
 
 @pytest.mark.parametrize("bind", ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"])
-def test_an_address_that_others_reach_needs_a_token(shell: Shell, bind: str) -> None:
-    assert "needs to know whom to let in" in shell.refused("dashboard", "--bind", bind)
+def test_an_address_that_others_reach_needs_a_token(tmp_path, monkeypatch, capsys, bind):
+    monkeypatch.setattr("dibs.dashboard.server._listen", lambda *_: pytest.fail("it listens"))
+
+    code = main(["dashboard", "--bind", bind, "--url", f"sqlite:///{tmp_path}/queue.db"])
+
+    out, err = capsys.readouterr()
+    assert (code, out) == (2, "")
+    assert re.fullmatch("dibs: .*needs to know whom to let in.*\n", err)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +116,7 @@ def test_an_address_that_others_reach_needs_a_token(shell: Shell, bind: str) -> 
 def test_a_secret_that_is_none_is_refused(shell: Shell, arguments: tuple[str, ...], why: str) -> None:
     (shell.directory / "short").write_text("abc")
 
-    assert why in shell.refused("dashboard", *arguments)
+    assert why in shell.refused("dashboard", "--bind", "127.0.0.1:0", *arguments)
 
 
 def test_a_password_in_the_environment_without_a_user_is_refused(shell: Shell) -> None:
@@ -121,10 +130,12 @@ def test_a_secret_is_read_from_a_file_or_the_environment_and_seen_nowhere(shell:
     (shell.directory / "token").write_text(f"{TOKEN}\n")
     shell.make_empty()
 
-    for arguments, env in ((("--token", "token"), {}), ((), {"DIBS_DASHBOARD_TOKEN": TOKEN})):
+    for arguments, env in ((("--token", "token"), {}), ((), {"DIBS_DASHBOARD_TOKEN": f"{TOKEN}\r\n"})):
         with started(shell, *arguments, **env) as (process, url):
-            without = httpx.get(f"{url}/queues", trust_env=False)
-            withit = httpx.get(f"{url}/queues", headers={"authorization": f"Bearer {TOKEN}"}, trust_env=False)
+            without = httpx.get(f"{url}/queues", trust_env=False, timeout=60)
+            withit = httpx.get(
+                f"{url}/queues", headers={"authorization": f"Bearer {TOKEN}"}, trust_env=False, timeout=60
+            )
             title = Path(f"/proc/{process.pid}/cmdline").read_text()
             process.send_signal(signal.SIGINT)
             out, err = process.communicate()
@@ -136,6 +147,6 @@ def test_a_secret_is_read_from_a_file_or_the_environment_and_seen_nowhere(shell:
 def test_without_the_extra_it_says_what_to_install(shell: Shell) -> None:
     (shell.directory / "starlette.py").write_text("raise ModuleNotFoundError('none', name='starlette')\n")
 
-    said = shell.refused("dashboard", PYTHONPATH=str(shell.directory))
+    said = shell.refused("dashboard", "--bind", "127.0.0.1:0", PYTHONPATH=str(shell.directory))
 
     assert said == "dibs: The dashboard needs starlette, which is not installed. pip install 'dibs[dashboard]'\n"

@@ -12,7 +12,9 @@ from dibs.dashboard.charts import Series, bars, lines, nice, spark
 from dibs.dashboard.hour import Hour
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.ledger.life import JobInfo, RunInfo
+from dibs.ledger.snapshot import Running
 from dibs.ledger.statistics import MINUTE, Minute, PastRun, PastRuns
+from tests.dashboard.scenes import snapshot
 
 NOW = 1_700_000_040_000
 
@@ -174,6 +176,30 @@ def test_a_picture_has_no_more_bars_than_can_be_told_apart() -> None:
 
     assert {bar.outcome for bar in drawn.bars} == set(outcomes)
     assert len(drawn.bars) == 3
+
+
+@pytest.mark.parametrize("every", [11, 2, 1])
+def test_failures_colour_a_busy_lane_by_their_share(every):
+    runs = [run(f"job {at}", 100 * at + 100, 100 * at, "done" if at % every else "retry") for at in range(3000)]
+
+    area = sum(bar.width * bar.height for bar in timeline(*runs).bars if bar.outcome == "retry")
+
+    assert area / (100 * 13) == pytest.approx(1 / every, abs=0.07)
+
+
+def test_failures_are_low_marks_where_successful_runs_are_left_out():
+    runs = [run(f"job {at}", 2000 * at + 2000, 2000 * at, "retry") for at in range(20, 150)]
+
+    assert {bar.height for bar in timeline(*runs, whole_since=NOW - 30_000).bars} == {2}
+
+
+@pytest.mark.parametrize(("since", "outcomes"), [(9000, ["dead"]), (1000, ["dead", "running"])])
+def test_a_replayed_job_is_drawn_beside_its_earlier_run(since, outcomes):
+    worker = snapshot("w:1", Running(id="a", task="t", queue="a", attempt=1, since=NOW - since))
+
+    drawn = lay_out(PastRuns([run("a", 9000, 5000, "dead")], 0), [worker], span=60_000, now=NOW)
+
+    assert [bar.outcome for bar in drawn.bars] == outcomes
 
 
 def test_a_run_of_no_length_is_seen() -> None:

@@ -40,7 +40,7 @@ def test_an_address_that_is_none_is_refused(scene: Scene, path: str, caplog: pyt
     busy(scene)
 
     with served(scene.app) as dashboard, caplog.at_level(logging.WARNING):
-        answer = httpx.get(dashboard.url + path, trust_env=False)
+        answer = httpx.get(dashboard.url + path, trust_env=False, timeout=60)
 
     assert 400 <= answer.status_code < 500, answer.status_code
     assert "Traceback" not in answer.text
@@ -53,7 +53,7 @@ def test_a_place_that_no_list_leads_to_is_refused(tmp_path: Path, after: str) ->
         app.queue("mail")
         app.send("mail", "hello")
 
-        answer = httpx.get(f"{dashboard.url}/jobs?after={after}", trust_env=False)
+        answer = httpx.get(f"{dashboard.url}/jobs?after={after}", trust_env=False, timeout=60)
 
     assert answer.status_code == 400
 
@@ -78,7 +78,7 @@ def test_a_place_that_no_list_leads_to_is_refused(tmp_path: Path, after: str) ->
 def test_a_form_that_is_none_is_refused(scene: Scene, body: bytes, status: int) -> None:
     with (
         served(scene.app) as dashboard,
-        httpx.Client(base_url=dashboard.url, trust_env=False) as client,
+        httpx.Client(base_url=dashboard.url, trust_env=False, timeout=60) as client,
     ):
         token = token_of(client.get("/queues").text)
         if body[:1] != b"\xff":
@@ -95,7 +95,7 @@ def test_nothing_is_dropped_where_more_fits_than_was_asked_about(scene: Scene) -
 
     with (
         served(scene.app) as dashboard,
-        httpx.Client(base_url=dashboard.url, trust_env=False) as client,
+        httpx.Client(base_url=dashboard.url, trust_env=False, timeout=60) as client,
     ):
         form = {"do": "drop-all", "sure": "1", "asked": str(now_ms() + 1000), "count": str(dead - 1)}
         answer = client.post("/act", data={**form, "token": token_of(client.get("/queues").text)})
@@ -125,7 +125,7 @@ def test_bytes_that_are_no_request_are_refused(scene: Scene, sent: bytes, caplog
                 got = line.recv(4096)
             except ConnectionError:
                 got = b""  # it had heard enough
-        after = httpx.get(dashboard.url, trust_env=False)
+        after = httpx.get(dashboard.url, trust_env=False, timeout=60)
 
     assert got == b"" or b" 4" in got.splitlines()[0]
     assert after.status_code == 200

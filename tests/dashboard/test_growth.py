@@ -6,20 +6,28 @@ import gc
 from typing import Any
 
 import pytest
-from playwright.sync_api import Browser, CDPSession, Page
+from playwright.sync_api import Browser, CDPSession
 
 from dibs.dashboard import source, watch
+from dibs.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
 from tests.waiting import until
 
-#: Counts news as the page takes them in.
-_COUNT = """() => {
-    window.news = 0;
-    const parse = JSON.parse;
-    JSON.parse = (text) => { window.news += 1; return parse(text); };
-}"""
+#: Has the paused page take in so many news, and pauses it again: what each leaves behind for a moment must not count.
+_TAKE_NEWS = """(count) => new Promise((resolve) => {
+    const [parse, live] = [JSON.parse, document.getElementById("live")];
+    JSON.parse = (text) => {
+        if (--count === 0) {
+            JSON.parse = parse;
+            live.click();
+            resolve();
+        }
+        return parse(text);
+    };
+    live.click();
+})"""
 
 
 @pytest.mark.parametrize("path", ["/", "/jobs"])
@@ -29,7 +37,9 @@ def test_a_page_that_stays_open_does_not_grow(
     busy(scene)
     monkeypatch.setattr(watch, "_PERIOD", 0.01)
     monkeypatch.setattr(source, "_FRESH", 0.0)
-    with served(scene.app) as dashboard, eye(browser) as tab:
+    now = now_ms()
+    monkeypatch.setattr(source, "now_ms", lambda: now)
+    with served(scene.app) as dashboard, eye(browser, locale="en") as tab:  # a new tab, without leftovers
         renew = dashboard.site.watch._look
         looks = 0
 
@@ -46,21 +56,16 @@ def test_a_page_that_stays_open_does_not_grow(
         tab.wait_live()
         counted = page.context.new_cdp_session(page)
         counted.send("Performance.enable")
-        page.evaluate(_COUNT)
-
-        _wait_for_news(page, 40)
-        few = _owned(counted)
         page.locator("#live").click()
-        _wait_for_news(page, 250)
+        page.set_viewport_size({"width": 1280, "height": 50})  # less to paint
 
-        until(lambda: all(now <= before * 1.1 for now, before in zip(_owned(counted), few, strict=True)))
+        page.evaluate(_TAKE_NEWS, 40)
+        few = _owned(counted)
+        now += 60_000  # a new minute changes every column of the charts
+        page.evaluate(_TAKE_NEWS, 210)
+
+        until(lambda: all(after <= before * 1.1 for after, before in zip(_owned(counted), few, strict=True)))
         assert looks > 250
-
-
-def _wait_for_news(page: Page, count: int) -> None:
-    """Wait until so many came, and have no more come: what each leaves behind for a moment is not to be counted."""
-    until(lambda: page.evaluate("window.news") >= count, within=60)
-    page.locator("#live").click()
 
 
 def _owned(counted: CDPSession) -> tuple[float, ...]:

@@ -10,6 +10,7 @@ from playwright.sync_api import Browser, expect
 
 from dibs import BrokerUnavailable, Dibs
 from dibs.outcome import Dead, Done
+from dibs.selection import Selection
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, a_run, busy
 from tests.dashboard.serving import served
@@ -237,6 +238,7 @@ def test_a_running_job_is_cancelled_after_a_question(browser: Browser, scene: Sc
     with served(scene.app) as dashboard, eye(browser) as tab:
         page = tab.open(f"{dashboard.url}/job?id={job_id}")
         page.get_by_role("button", name="Cancel…").click()
+        expect(page.locator("main")).to_contain_text("other jobs of its executor may be restarted")
         page.get_by_role("button", name="Cancel it").click()
 
         expect(page.locator(".notice[role=status]")).to_contain_text("Cancelling was asked for")
@@ -255,3 +257,30 @@ def test_a_page_whose_session_is_over_leads_to_the_login(browser: Browser, scene
         page.locator("#live").click()
 
         expect(page).to_have_url(f"{dashboard.url}/login?back=/jobs")
+
+
+def test_the_focus_returns_to_a_button_or_goes_to_its_result(browser, scene):
+    scene.send("mail")
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        page = tab.open(f"{dashboard.url}/queues")
+        page.get_by_label("Pause mail").press("Enter")
+        expect(page.get_by_label("Resume mail")).to_be_focused()
+
+        page.get_by_label("Purge mail").press("Enter")
+        expect(page.get_by_text("No, go back")).to_be_focused()
+        page.get_by_text("Delete them").press("Enter")
+        expect(page.get_by_text("1 waiting jobs deleted.")).to_be_focused()
+
+
+def test_the_focus_stays_when_a_row_above_it_goes(browser, scene):
+    newest = busy(scene)
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        boxes = tab.open(f"{dashboard.url}/dead").locator("input[name=letter]")
+        boxes.last.focus()
+
+        scene.broker.drop("hooks", Selection(ids=frozenset({newest})))
+
+        expect(boxes).to_have_count(2)
+        expect(boxes.last).to_be_focused()

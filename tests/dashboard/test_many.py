@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, expect
 from dibs import Dibs
 from dibs.message import Message, new_id, now_ms
 from dibs.outcome import Dead, Done
-from tests.dashboard.looking import MODES, Mode, eye
+from tests.dashboard.looking import eye
 from tests.dashboard.scenes import TRACEBACK, a_run
 from tests.dashboard.serving import served
 from tests.waiting import receive
@@ -43,14 +43,13 @@ def crowd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dibs]:
     app.close()
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_every_page_is_as_long_as_it_is(browser: Browser, crowd: Dibs, mode: Mode) -> None:
-    with served(crowd) as dashboard, eye(browser, mode) as tab:
+def test_every_page_is_as_long_as_it_is(browser: Browser, crowd: Dibs) -> None:
+    with served(crowd) as dashboard, eye(browser) as tab:
         for path in ("/", "/queues", "/jobs", "/jobs?status=done", "/jobs?queue=mail&task=shop.task3", "/dead"):
             page = tab.open(dashboard.url + path)
 
             tab.wait_live()
-            tab.check()
+            tab.check_modes()
             assert page.get_by_role("row").count() <= 61
             assert len(page.content()) < 250_000
 

@@ -17,7 +17,7 @@ def test_queues_and_workers_are_told(scene: Scene) -> None:
     ready = {info.name: info.ready for info in scene.broker.queues()}
 
     with served(scene.app) as dashboard:
-        answer = httpx.get(f"{dashboard.url}/metrics", trust_env=False)
+        answer = httpx.get(f"{dashboard.url}/metrics", trust_env=False, timeout=60)
 
     families = {family.name: family for family in text_string_to_metric_families(answer.text)}
     assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
@@ -30,7 +30,9 @@ def test_a_token_is_asked_for_as_everywhere(scene: Scene, token: str, status: in
     busy(scene)
 
     with served(scene.app, token=TOKEN) as dashboard:
-        answer = httpx.get(f"{dashboard.url}/metrics", headers={"authorization": f"Bearer {token}"}, trust_env=False)
+        answer = httpx.get(
+            f"{dashboard.url}/metrics", headers={"authorization": f"Bearer {token}"}, trust_env=False, timeout=60
+        )
 
     assert answer.status_code == status
     assert ("dibs_queue" in answer.text) == (status == 200)

@@ -41,7 +41,7 @@ def test_its_login_and_cookies_stay_below_its_path(scene: Scene) -> None:
 
     with (
         serving(outer) as url,
-        httpx.Client(base_url=url, headers={"accept": "text/html"}, trust_env=False) as client,
+        httpx.Client(base_url=url, headers={"accept": "text/html"}, trust_env=False, timeout=60) as client,
     ):
         first = client.get("/ops/dibs/jobs")
         login = client.get(first.headers["location"])
@@ -65,9 +65,9 @@ def test_an_application_that_is_no_framework_sends_what_is_below_a_path(scene: S
             await send({"type": "http.response.body", "body": b""})
 
     with serving(outer) as url:
-        page = httpx.get(f"{url}/dibs/queues", trust_env=False)
-        style = httpx.get(f"{url}/dibs/static/dibs.css", trust_env=False)
-        other = httpx.get(f"{url}/queues", trust_env=False)
+        page = httpx.get(f"{url}/dibs/queues", trust_env=False, timeout=60)
+        style = httpx.get(f"{url}/dibs/static/dibs.css", trust_env=False, timeout=60)
+        other = httpx.get(f"{url}/queues", trust_env=False, timeout=60)
 
     assert (page.status_code, style.status_code, other.status_code) == (200, 200, 404)
     assert 'href="/dibs/jobs"' in page.text

@@ -12,60 +12,60 @@ from playwright.sync_api import Browser
 
 from dibs.message import now_ms
 from dibs.outcome import Dead
-from tests.dashboard.looking import MODES, Mode, eye
+from tests.dashboard.looking import MODES, eye
 from tests.dashboard.scenes import ARABIC, IMAGE, SCRIPT, Scene, a_run, busy, hostile, snapshot
 from tests.dashboard.serving import served
 
 PAGES = ("/", "/queues", "/jobs", "/dead", "/workers")
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_every_page_says_what_is_to_be_done_where_there_is_nothing(
-    browser: Browser, scene: Scene, mode: Mode
-) -> None:
-    with served(scene.app) as dashboard, eye(browser, mode) as tab:
+def test_every_page_says_what_is_to_be_done_where_there_is_nothing(browser: Browser, scene: Scene) -> None:
+    with served(scene.app) as dashboard, eye(browser) as tab:
         for path in (*PAGES, "/job?id=nobody", "/jobs?status=running", "/dead?reason=failed"):
             tab.open(dashboard.url + path)
 
-            tab.check()
+            tab.check_modes()
             assert tab.page.locator(".empty, h1").count() > 0
-            if mode == "light":
-                tab.check_access()
+            tab.check_access()
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_every_page_shows_a_job_in_each_state(browser: Browser, scene: Scene, mode: Mode) -> None:
+def test_every_page_shows_a_job_in_each_state(browser: Browser, scene: Scene) -> None:
     dead = busy(scene)
 
-    with served(scene.app) as dashboard, eye(browser, mode) as tab:
+    with served(scene.app) as dashboard, eye(browser) as tab:
         for path in (*PAGES, f"/job?id={dead}"):
             tab.open(dashboard.url + path)
 
-            tab.check()
-            if mode != "phone":
-                tab.check_access()
+            tab.check_modes()
+            tab.check_access()
+            tab.switch("dark")
+            tab.check_access(colours_only=True)
 
-        seen = tab.open(f"{dashboard.url}/jobs").locator("main").inner_text()
-        for state in ("delayed", "ready", "running", "done", "dead", "cancelled"):
-            assert state in seen
-        assert "plain message" in seen
+        tab.open(f"{dashboard.url}/jobs")
+        for mode in MODES:
+            tab.switch(mode)
+            seen = tab.page.locator("main").inner_text()
+            for state in ("delayed", "ready", "running", "done", "dead", "cancelled"):
+                assert state in seen
+            assert "plain message" in seen
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_content_that_attacks_a_page_is_only_text_on_it(browser: Browser, scene: Scene, mode: Mode) -> None:
+def test_content_that_attacks_a_page_is_only_text_on_it(browser: Browser, scene: Scene) -> None:
     worst = hostile(scene)
 
-    with served(scene.app) as dashboard, eye(browser, mode) as tab:
+    with served(scene.app) as dashboard, eye(browser) as tab:
         for path in (*PAGES, f"/job?id={worst}", f"/job?id={quote(f'id {IMAGE}', safe='')}"):
             tab.open(dashboard.url + path)
             tab.wait_live()
 
-            tab.check()
+            tab.check_modes()
 
         tab.open(f"{dashboard.url}/dead")
-        assert IMAGE in tab.page.locator("main").inner_text()
-        assert tab.page.locator("main img, main script").count() == 0
-        assert ARABIC in tab.page.locator("main").inner_text()
+        for mode in MODES:
+            tab.switch(mode)
+            assert IMAGE in tab.page.locator("main").inner_text()
+            assert tab.page.locator("main img, main script").count() == 0
+            assert ARABIC in tab.page.locator("main").inner_text()
 
 
 def test_the_overview_tells_what_failed_last_and_what_becomes_of_it(browser: Browser, scene: Scene) -> None:
@@ -148,6 +148,7 @@ def test_a_page_reads_without_javascript(browser: Browser, scene: Scene) -> None
 
         assert "ConnectionError: no answer within 10 s" in tab.page.locator(".trace").inner_text()
         tab.page.get_by_role("button", name="Replay").click()
+        tab.page.locator("#did").wait_for()
         assert "1 put back into their queues." in tab.page.locator("main").inner_text()
 
 
@@ -193,3 +194,27 @@ def test_a_page_is_walked_through_with_the_keyboard(browser: Browser, scene: Sce
         tab.page.keyboard.press("Enter")
 
         tab.page.get_by_role("heading", name="shop.deliver").wait_for()
+
+
+def test_no_tile_cuts_off_its_text(browser, scene):
+    scene.ran("mail", Dead("failed", "boom", run=a_run()), enqueued=now_ms() - (23 * 60 + 58) * 60_000)
+    cut_off = "(all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.textContent)"
+
+    with served(scene.app) as dashboard, eye(browser) as tab:
+        page = tab.open(dashboard.url)
+        assert "23 h 5" in page.locator(".figures").inner_text()
+        for width in (320, 375, 1025, 1280):
+            page.set_viewport_size({"width": width, "height": 800})
+
+            assert page.locator(".figures dt, .figures dd").evaluate_all(cut_off) == []
+
+
+def test_lists_on_a_phone_show_id_and_time(browser, scene):
+    dead = busy(scene)
+
+    with served(scene.app) as dashboard, eye(browser, "phone") as tab:
+        for path in ("/jobs", "/dead"):
+            seen = tab.open(dashboard.url + path).locator(f"tr[data-key='{dead}']").inner_text()
+
+            assert dead[-12:] in seen
+            assert re.search(r"\d\d:\d\d", seen)

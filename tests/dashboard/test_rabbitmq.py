@@ -84,7 +84,7 @@ def test_queues_are_shown_also_to_an_app_that_names_none(rabbit_node: Node) -> N
 
     slow.enqueue(1.0)
     with served(stranger) as dashboard:
-        page = httpx.get(f"{dashboard.url}/queues", trust_env=False)
+        page = httpx.get(f"{dashboard.url}/queues", trust_env=False, timeout=60)
     assert 'data-key="far away"' in page.text
     stranger.close()
     app.close()

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dibs.cli.arguments import add_broker, open_app
-from dibs.errors import BadOption, UsageError
+from dibs.cli.lines import read_lines
+from dibs.errors import BadArguments, BadOption, UsageError
+from dibs.text import trimmed
 from dibs.url import mask
 
 if TYPE_CHECKING:
@@ -16,6 +19,8 @@ if TYPE_CHECKING:
 
 #: Where it listens, unless told otherwise: for this machine alone.
 _BIND = "127.0.0.1:5555"
+#: A file with a longer line is not the file that was meant.
+_LONGEST_SECRET = 1_000_000
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -48,6 +53,7 @@ def run(options: argparse.Namespace) -> int:
     """Serve until a signal ends it."""
     try:
         from dibs.dashboard.server import Server  # noqa: PLC0415 -- needs the extra, and takes its time
+        from dibs.dashboard.suggestions import Target  # noqa: PLC0415
     except ModuleNotFoundError as error:
         raise UsageError(
             f"The dashboard needs {error.name}, which is not installed. pip install 'dibs[dashboard]'"
@@ -55,8 +61,11 @@ def run(options: argparse.Namespace) -> int:
 
     host, port = read_address(options.bind)
     access = _read_access(options)
+    target = Target(options.app or None, options.url)
     with open_app(options) as app:
-        server = Server(app, host, port, access, read_only=options.read_only, hide_arguments=options.hide_arguments)
+        server = Server(
+            app, host, port, access, read_only=options.read_only, hide_arguments=options.hide_arguments, target=target
+        )
         # Not the broker's own word, which may not be there yet.
         print(f"dibs dashboard at {server.address} shows {mask(app.url)}; Ctrl-C ends it", flush=True)
         server.serve()
@@ -72,9 +81,9 @@ def read_address(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
-    if not colon or not host or not port.isdecimal() or int(port) > 65535:
+    if not colon or not host or not host.isprintable() or not port.isdecimal() or float(port) > 65535:
         raise BadOption(f"--bind {text!r} is no address. Write HOST:PORT, as in {_BIND} or [::1]:5555.")
-    return host, int(port)
+    return host, int(float(port))
 
 
 def _read_access(options: argparse.Namespace) -> Access:
@@ -97,8 +106,23 @@ def _read_access(options: argparse.Namespace) -> Access:
 def _read_secret(path: Path | None, variable: str) -> str | None:
     """Return what a file has, else a variable of the environment; None: neither was given."""
     if path is None:
-        return os.environ.get(variable) or None
+        secret = os.environ.get(variable)
+        if not secret:
+            return None
+    else:
+        secret = _read_file(path if os.path.lexists(path) else Path(trimmed(str(path))))
+    secret = trimmed(secret)  # if nothing is left it is too short; it must not count as not given
+    if not secret.isprintable():
+        where = path or f"${variable}"
+        print(f"dibs: The secret in {where} contains a line break or an invisible character.", file=sys.stderr)
+    return secret
+
+
+def _read_file(path: Path) -> str:
     try:
-        return path.read_text("utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
-        raise BadOption(f"{path} can't be read: {getattr(error, 'strerror', None) or 'it is no text'}.") from None
+        with path.open("rb") as file:
+            return "\n".join(line for lines in read_lines(file.fileno(), longest=_LONGEST_SECRET) for line in lines)
+    except OSError as error:
+        raise BadOption(f"{path} can't be read: {error.strerror}.") from None
+    except BadArguments as error:
+        raise BadOption(f"{path} can't be read: {error}") from None

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from urllib.parse import urlsplit
 
 from dibs.errors import BadOption
+from dibs.text import trimmed
 
 #: Seconds for which a login is good.
 SESSION = 12 * 3600
@@ -41,11 +42,14 @@ class Access:
             raise BadOption(f"The token has {len(token)} characters; it needs {_LEAST_TOKEN} or more.")
         if password is not None and len(password) < _LEAST_PASSWORD:
             raise BadOption(f"The password has {len(password)} characters; it needs {_LEAST_PASSWORD} or more.")
+        secret = token if token is not None else password
+        if secret is not None and not trimmed(secret):
+            raise BadOption("The token or password consists of blanks only.")
         self.user = user
-        self._secret = token if token is not None else password
-        secret = f"{user or ''}\n{self._secret or ''}".encode()
+        self._secret = secret
+        login = f"{user or ''}\n{secret or ''}".encode("utf-8", "surrogatepass")
         # Slow on purpose: whoever gets hold of a cookie must not find the password behind it by trying.
-        self._key = hashlib.scrypt(secret, salt=b"dibs dashboard", n=2**14, r=8, p=1)
+        self._key = hashlib.scrypt(login, salt=b"dibs dashboard", n=2**14, r=8, p=1) if self.is_guarded else b""
 
     @property
     def is_guarded(self) -> bool:
@@ -54,8 +58,9 @@ class Access:
 
     def knows(self, user: str, secret: str) -> bool:
         """Tell whether a login is right; takes the same time however wrong it is."""
-        fits_user = _equal(user, self.user or "")
-        return _equal(secret, self._secret or "") and (fits_user or self.user is None) and self.is_guarded
+        fits_user = _equal(trimmed(user), trimmed(self.user or ""))
+        fits_secret = _equal(trimmed(secret), trimmed(self._secret or ""))
+        return fits_secret and (fits_user or self.user is None) and self.is_guarded
 
     def issue(self) -> str:
         """Return a new session."""
@@ -106,4 +111,4 @@ def is_loopback(host: str) -> bool:
 
 
 def _equal(left: str, right: str) -> bool:
-    return hmac.compare_digest(left.encode("utf-8", "replace"), right.encode("utf-8", "replace"))
+    return hmac.compare_digest(left.encode("utf-8", "surrogatepass"), right.encode("utf-8", "surrogatepass"))

@@ -76,6 +76,8 @@ class Question(NamedTuple):
     text: str
     #: Fields that the answer carries besides those of the form: what the question was about.
     about: Mapping[str, int] = MappingProxyType({})
+    #: A side effect to know about before answering.
+    warning: str = ""
 
 
 class Action(NamedTuple):
@@ -99,6 +101,12 @@ def _pause(source: Source, form: Form) -> int:
 def _resume(source: Source, form: Form) -> int:
     source.resume(form.one("queue"))
     return 1
+
+
+def _ask_cancel(_: Source, form: Form) -> Question:
+    # Also for a waiting job: it may start before the answer.
+    warning = "If the job is running, other jobs of its executor may be restarted."
+    return Question(f"Cancel job {form.one('id')}?", warning=warning)
 
 
 def _cancel(source: Source, form: Form) -> int:
@@ -198,7 +206,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "cancel": Action(
             _cancel,
             "Cancelling was asked for; what was over before stays as it is.",
-            lambda _, form: Question(f"Cancel job {form.one('id')}?"),
+            _ask_cancel,
             "Cancel it",
         ),
         "replay": Action(_replay, "{n} put back into their queues."),

@@ -8,6 +8,7 @@ from dibs.dashboard.access import Access
 from dibs.dashboard.gate import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import Source
+from dibs.dashboard.suggestions import Target
 from dibs.errors import BadOption
 
 if TYPE_CHECKING:
@@ -49,7 +50,13 @@ def dashboard(
 
 
 def make_site(
-    app: Dibs, access: Access, *, read_only: bool = False, hide_arguments: bool = False, is_local: bool = False
+    app: Dibs,
+    access: Access,
+    *,
+    read_only: bool = False,
+    hide_arguments: bool = False,
+    is_local: bool = False,
+    target: Target | None = None,
 ) -> Site:
     """Return what serves the dashboard of `app`.
 
@@ -58,6 +65,7 @@ def make_site(
         access: who may come in.
         read_only, hide_arguments: see `dashboard`.
         is_local: answer only to who names this machine itself.
+        target: for the commands that pages suggest.
     """
     return Site(
         Source(app, hides_arguments=hide_arguments),
@@ -65,4 +73,5 @@ def make_site(
         is_read_only=read_only,
         is_local=is_local,
         cookies=Cookies(),
+        target=target or Target(),
     )

@@ -10,6 +10,7 @@ import msgspec
 
 from dibs.dashboard.source import Source
 from dibs.errors import UsageError
+from dibs.text import trimmed
 
 #: What a page's template is given.
 Shown = dict[str, Any]
@@ -41,6 +42,11 @@ class BadQuery(UsageError):
     """An address asks for what there is not."""
 
 
+def read_name(typed: str) -> str:
+    """Return a name without invisible characters around it. Plain spaces stay: they may belong to the name."""
+    return typed if typed.isprintable() and not typed.isspace() else trimmed(typed)
+
+
 def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
     """Return what stands in an address. Fields of a form that were left empty count for nothing.
 
@@ -48,11 +54,12 @@ def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
         BadQuery: it has a name or a value that this page does not know.
     """
     given: dict[str, str] = {}
-    for name, value in pairs:
-        if "\0" in value or not value.isprintable():
+    for name, typed in pairs:
+        value = read_name(typed) if name in {"id", "queue", "task"} else trimmed(typed)
+        if not value.isprintable():
             raise BadQuery(f"The address has a control character in its {name!r:.40}.")
-        if value.strip():
-            given[name] = value.strip()
+        if value:
+            given[name] = value
     try:
         return msgspec.convert(given, kind, strict=False)
     except msgspec.ValidationError as error:

@@ -11,6 +11,7 @@ import uvicorn
 
 from dibs.dashboard.access import Access, is_loopback
 from dibs.dashboard.mount import make_site
+from dibs.dashboard.suggestions import Target
 from dibs.dashboard.watch import VIEWERS
 from dibs.errors import BadOption
 
@@ -27,7 +28,15 @@ class Server:
     """One address with a dashboard behind it."""
 
     def __init__(
-        self, app: Dibs, host: str, port: int, access: Access, *, read_only: bool, hide_arguments: bool
+        self,
+        app: Dibs,
+        host: str,
+        port: int,
+        access: Access,
+        *,
+        read_only: bool,
+        hide_arguments: bool,
+        target: Target,
     ) -> None:
         """Listen, so that a port that is taken is known before anything else.
 
@@ -47,6 +56,7 @@ class Server:
             read_only=read_only,
             hide_arguments=hide_arguments,
             is_local=is_local and not access.is_guarded,
+            target=target,
         )
         self._socket = _listen(host, port)
         shown = f"[{host}]" if ":" in host else host
@@ -85,6 +95,8 @@ def _listen(host: str, port: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         return socket.create_server((host, port), family=family, backlog=256)
+    except TypeError:  # the socket module cannot encode the name
+        raise BadOption(f"{host!r} is not a host name.") from None
     except OSError as error:
         why = error.strerror or str(error)
         if "in use" in why:

@@ -18,16 +18,18 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from dibs.dashboard.access import Access, refusal
-from dibs.dashboard.actions import ACTIONS, Form, said
+from dibs.dashboard.actions import ACTIONS, Form, Question, said
 from dibs.dashboard.gate import Cookies, Gate
-from dibs.dashboard.page import read_query
+from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import Source
+from dibs.dashboard.suggestions import Target
 from dibs.dashboard.view import Renderer, View
 from dibs.dashboard.watch import Watch, stream
 from dibs.errors import BrokerError, DibsError
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
+from dibs.spelling import full_task_name
 
 #: A form has so many bytes at the most: some hundred letters that were ticked.
 _FORM_BYTES = 256 * 1024
@@ -47,13 +49,13 @@ class Site:
     """All that answers requests."""
 
     def __init__(
-        self, source: Source, access: Access, *, is_read_only: bool, is_local: bool, cookies: Cookies
+        self, source: Source, access: Access, *, is_read_only: bool, is_local: bool, cookies: Cookies, target: Target
     ) -> None:
         self._source = source
         self._access = access
         self._is_read_only = is_read_only
         self._cookies = cookies
-        self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded)
+        self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
         #: From where somebody tries to log in at this moment.
         self._guests: set[str] = set()
@@ -106,14 +108,16 @@ class Site:
 
     async def _find(self, request: Request) -> Response:
         """Lead to the job with an id, or to those of a task."""
-        wanted = request.query_params.get("id", "").strip()
+        wanted = read_name(request.query_params.get("id", ""))
         root = _root(request)
         if not wanted or not wanted.isprintable():
             return RedirectResponse(f"{root}/jobs", 303)
-        if await self._in_thread(lambda: self._source.job(wanted)):
-            return RedirectResponse(f"{root}/job?{urlencode({'id': wanted})}", 303)
-        fitting = [task for task in await self._in_thread(self._source.tasks) if wanted.lower() in task.lower()]
-        query = {"task": fitting[0]} if len(fitting) == 1 else {"missing": wanted}
+        if job := await self._in_thread(lambda: self._source.job(wanted)):
+            return RedirectResponse(f"{root}/job?{urlencode({'id': job.id})}", 303)
+        tasks = await self._in_thread(self._source.all_tasks)
+        name = full_task_name(wanted, tasks)
+        fitting = [name] if name in tasks else [task for task in tasks if wanted.strip().lower() in task.lower()]
+        query = {"task": fitting[0]} if len(fitting) == 1 else {"missing": wanted.strip()}
         return RedirectResponse(f"{root}/jobs?{urlencode(query)}", 303)
 
     async def _metrics(self, request: Request) -> Response:
@@ -140,16 +144,16 @@ class Site:
             form = Form({**form.fields, "queue" if name != "cancel" else "id": [rest]})
         if action.question is not None and "sure" not in form.fields:
             ask = action.question
-            text, about = await self._in_thread(lambda: ask(self._source, form))
-            form = Form({**form.fields, **{name: [str(value)] for name, value in about.items()}})
-            return self._ask(request, form, text, action.verb)
+            question = await self._in_thread(lambda: ask(self._source, form))
+            form = Form({**form.fields, **{name: [str(value)] for name, value in question.about.items()}})
+            return self._ask(request, form, question, action.verb)
         count = await self._in_thread(lambda: action.act(self._source, form))
         self._source.forget()
         back = _back(form)
         more = urlencode({"did": name, "n": count})
         return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{more}", 303)
 
-    def _ask(self, request: Request, form: Form, question: str, verb: str) -> Response:
+    def _ask(self, request: Request, form: Form, question: Question, verb: str) -> Response:
         """Return the page that asks whether somebody is sure."""
         kept = [(name, value) for name, values in form.fields.items() for value in values if name != "token"]
         html = self._renderer.message(

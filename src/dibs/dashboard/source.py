@@ -5,7 +5,6 @@ Everything here blocks, and is called in threads. Nothing is kept but a few samp
 
 from __future__ import annotations
 
-import inspect
 import threading
 import time
 from collections import deque
@@ -18,6 +17,7 @@ import msgspec
 from dibs.broker import Broker, CancelAnswer, QueueInfo, attended
 from dibs.dashboard.slots import running
 from dibs.errors import BrokerBusy, BrokerError, LedgerUnavailable
+from dibs.function import signature_of
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import Snapshot
@@ -37,6 +37,8 @@ _LONG, _SHARE, _STALE = 0.02, 20.0, 10.0
 _PATIENCE = 2.0
 #: Depth is kept by the minute for so many of them.
 _MINUTES = 60
+#: Seconds for which the names of the recorded tasks are reused, if listing them took long.
+_TASKS_FRESH = 30.0
 
 
 class Board(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,6 +85,8 @@ class Source:
         self._catching_up = threading.Lock()
         #: The last count of each minute in which somebody looked.
         self._depths: deque[tuple[int, dict[str, int]]] = deque(maxlen=_MINUTES)
+        self._recorded_tasks: frozenset[str] = frozenset()
+        self._tasks_fresh_until = 0.0
 
     @property
     def broker(self) -> Broker:
@@ -159,10 +163,19 @@ class Source:
         """Return the names of the tasks that the app or a worker has."""
         return sorted(set(self._app.tasks).union(*(worker.tasks or () for worker in self.board().workers)))
 
+    def all_tasks(self) -> list[str]:
+        """Return `tasks`, and the tasks of all recorded jobs."""
+        began = time.monotonic()
+        if began >= self._tasks_fresh_until and not self.board().no_ledger:
+            self._recorded_tasks = self.ledger.tasks()
+            ended = time.monotonic()
+            self._tasks_fresh_until = ended + _TASKS_FRESH * (ended - began > _LONG)
+        return sorted(self._recorded_tasks.union(self.tasks()))
+
     def parameters(self, task: str | None) -> list[str]:
         """Return how a task's arguments are called, in their order; none where the app doesn't have it."""
         known = self._app.tasks.get(task or "")
-        found = inspect.signature(known.function).parameters.values() if known else ()
+        found = signature_of(known.function).parameters.values() if known else ()
         return [one.name for one in found if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None) -> Page:
@@ -174,6 +187,8 @@ class Source:
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return one job, without what is to be hidden."""
         found = None if self.board().no_ledger else self.ledger.job(id)
+        if found is None and id != id.strip():
+            return self.job(id.strip())
         if found is None or not self.hides_arguments:
             return found
         return msgspec.structs.replace(found, body=None, result=None)

@@ -1,11 +1,13 @@
 """Who ran what when: runs laid out in lanes, a lane per slot that was busy, for the template to draw.
 
 Nobody records which slot ran a job. A worker's runs are put into as few lanes as they fit into, which come to the
-slots that it used. Runs too short to be seen are drawn together, where one follows on another.
+slots that it used. Runs too short to be seen are drawn together, where one follows on another. A short failed
+run is drawn too wide, so its height makes up for that: it is the share of such failures among the runs nearby.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise
@@ -29,6 +31,11 @@ _THIN = 0.2
 _ALONE = frozenset({"lost", "running"})
 #: In so many steps does the window move.
 _STEPS = 150
+#: In pixels: a bar, and the lowest mark of a failure.
+_HEIGHT, _LOWEST = 13, 2
+#: The share of failures is counted in columns of so many percent.
+_COLUMN = 2.0
+_FAILED = frozenset({"retry", "dead"})
 
 
 class Bar(NamedTuple):
@@ -47,6 +54,12 @@ class Bar(NamedTuple):
     has_name: bool
     #: How many runs it stands for.
     runs: int = 1
+    height: int = _HEIGHT
+
+    @property
+    def is_mark(self) -> bool:
+        """Whether it fills only a part of its lane's height."""
+        return self.height < _HEIGHT
 
     @property
     def key(self) -> str:
@@ -113,16 +126,18 @@ def lay_out(past: PastRuns, workers: Sequence[Snapshot], *, span: int, now: int)
     now = -(-now // step) * step  # so that the picture moves now and then, not with every look
     since = now - span
     stretches = list(_stretch(past.runs))
-    over = {(run.id, run.attempt, run.worker) for run in past.runs}
+    # A snapshot may still show a run that has ended. An attempt's number repeats after a replay or an interruption.
+    ends = {(run.id, run.attempt, run.worker): run.ended for run in sorted(past.runs, key=lambda run: run.ended)}
     stretches += [
         _Stretch(job.id, job.task or "–", job.attempt, worker.worker, job.since, None, "running")
         for worker in workers
         for job in running(worker)
-        if (job.id, job.attempt, worker.worker) not in over
+        if ends.get((job.id, job.attempt, worker.worker), 0) < job.since
     ]
-    bands, bars, height = _place(stretches, workers, since, now)
     veil = round(max(past.whole_since - since, 0) / span * 100, 2)
-    return Timeline(since, now, height, bands, bars, _link(bars), veil if veil > 1 else 0.0, past.whole_since)
+    veil = veil if veil > 1 else 0.0
+    bands, bars, height = _place(stretches, workers, since, now, veil)
+    return Timeline(since, now, height, bands, bars, _link(bars), veil, past.whole_since)
 
 
 def _stretch(runs: Sequence[PastRun]) -> Iterator[_Stretch]:
@@ -142,7 +157,7 @@ def _stretch(runs: Sequence[PastRun]) -> Iterator[_Stretch]:
 
 
 def _place(
-    stretches: Iterable[_Stretch], workers: Sequence[Snapshot], since: int, now: int
+    stretches: Iterable[_Stretch], workers: Sequence[Snapshot], since: int, now: int, veil: float
 ) -> tuple[list[Band], list[Bar], int]:
     by_worker: dict[str, list[_Stretch]] = {worker.worker: [] for worker in workers}
     for stretch in stretches:
@@ -153,8 +168,11 @@ def _place(
         lanes = _pack(by_worker[name])
         shown = lanes[:_LANES]
         top += _HEAD
-        for number, lane in enumerate(shown):
-            bars += _merge([_bar(stretch, top + number * LANE, since, now) for stretch in lane])
+        drawn = [
+            [_bar(stretch, top + number * LANE, since, now) for stretch in lane] for number, lane in enumerate(shown)
+        ]
+        for lane in _scale_failures(drawn, veil):
+            bars += sorted(_merge(lane), key=lambda bar: bar.is_mark)  # marks are painted last
         height = max(len(shown), 1) * LANE
         bands.append(Band(name, top, height, alive.get(name), name in alive, len(lanes) - len(shown)))
         top += height + _FOOT
@@ -196,6 +214,30 @@ def _bar(stretch: _Stretch, top: int, since: int, now: int) -> Bar:
     )
 
 
+def _scale_failures(lanes: list[list[Bar]], veil: float) -> list[list[Bar]]:
+    """Lower a worker's short failed runs to their share: retries along the lower edge, dead jobs along the upper.
+
+    Left of `veil` the successful runs are missing. The share is unknown there, and each failure is a low mark.
+    """
+    counted = [bar for lane in lanes for bar in lane if bar.left + bar.width >= veil]
+    runs = Counter(bar.left // _COLUMN for bar in counted)
+    alike = Counter((bar.left // _COLUMN, bar.outcome) for bar in counted)
+
+    def scale(bar: Bar) -> Bar:
+        is_veiled = bar.left + bar.width < veil
+        if bar.outcome not in _FAILED or (bar.width >= _NARROW and not is_veiled):
+            return bar
+        column = bar.left // _COLUMN
+        if not is_veiled and alike[column, bar.outcome] == 1:
+            return bar  # a rare failure must catch the eye
+        share = 0 if is_veiled else alike[column, bar.outcome] / runs[column]
+        height = max(round(share * _HEIGHT), _LOWEST)
+        top = bar.top + (_HEIGHT - height if bar.outcome == "retry" else 0)
+        return bar._replace(top=top, height=height, has_name=False)
+
+    return [[scale(bar) for bar in lane] for lane in lanes]
+
+
 def _merge(bars: Iterable[Bar]) -> list[Bar]:
     """Return the bars of a lane with those drawn as one that are too narrow to be told apart.
 
@@ -210,6 +252,7 @@ def _merge(bars: Iterable[Bar]) -> list[Bar]:
             place is not None
             and last is not None
             and bar.outcome not in _ALONE
+            and abs(bar.height - last.height) <= 1
             and bar.width < _NARROW
             and (last.runs > 1 or last.width < _NARROW)
             and bar.left - last.left - last.width < _NARROW

@@ -14,6 +14,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import Source
+from dibs.dashboard.suggestions import Target
 from dibs.dashboard.wording import FILTERS
 
 #: Blocks of a template whose names begin so are sent while somebody looks.
@@ -38,7 +39,7 @@ class View(NamedTuple):
 class Renderer:
     """Makes HTML. Asks the source, so it blocks; may be shared between threads."""
 
-    def __init__(self, source: Source, *, is_read_only: bool, has_login: bool) -> None:
+    def __init__(self, source: Source, *, is_read_only: bool, has_login: bool, target: Target) -> None:
         self._source = source
         self._environment = Environment(
             loader=PackageLoader("dibs.dashboard"),
@@ -53,6 +54,7 @@ class Renderer:
             "is_read_only": is_read_only,
             "has_login": has_login,
             "pages": [page for page in PAGES.values() if page.path != "/job"],
+            "target": target,
             "stamp": _stamp(),
         }
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module

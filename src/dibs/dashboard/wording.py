@@ -22,6 +22,7 @@ SIGNS = {
     "cancelled": "⊘",
     "retry": "↻",
     "lost": "⚡",
+    "interrupted": "‖",
 }
 #: In seconds, the longest first, each with the unit that its rest is told in.
 _UNITS = ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s"))

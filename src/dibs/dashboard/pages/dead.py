@@ -5,6 +5,7 @@ They are listed from the ledger: to walk through them in the broker would take t
 
 from __future__ import annotations
 
+from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.pages.jobs import AGES, Age
 from dibs.dashboard.source import Source
@@ -29,16 +30,18 @@ def look(source: Source, query: DeadQuery) -> Shown:
     """Return a page of dead letters."""
     board = source.board()
     now = now_ms()
+    filters = resolve(source, query.queue, query.task)
     selection = JobSelection(
         statuses=frozenset({"dead"}),
-        queue=query.queue,
-        task=query.task,
+        queue=filters.queue,
+        task=filters.task,
         reason=query.reason,
         since=now - AGES[query.since] if query.since else None,
     )
     found = source.jobs(selection, limit=_ROWS, after=query.after)
     return {
         "board": board,
+        "filters": filters,
         "found": found,
         "now": now,
         "reasons": Reason.__args__,  # type: ignore[attr-defined]  # typing gives Literal no such attribute

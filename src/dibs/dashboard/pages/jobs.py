@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Literal
 
+from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.source import Source
 from dibs.ledger.life import STATUSES, JobSelection, Status
 from dibs.message import now_ms
+from dibs.spelling import nearest
 
 _ROWS = 50
 #: How old at the most, as the address has it.
@@ -32,21 +34,28 @@ def look(source: Source, query: JobsQuery) -> Shown:
     """Return a page of jobs."""
     board = source.board()
     now = now_ms()
+    filters = resolve(source, query.queue, query.task)
     selection = JobSelection(
         statuses=None if query.status is None else frozenset({query.status}),
-        queue=query.queue,
-        task=query.task,
+        queue=filters.queue,
+        task=filters.task,
         since=now - AGES[query.since] if query.since else None,
     )
     found = source.jobs(selection, limit=_ROWS, after=query.after)
     return {
         "board": board,
+        "filters": filters,
         "found": found,
         "now": now,
         "statuses": STATUSES,
         "ages": list(AGES),
         "tasks": source.tasks(),
+        "similar": _similar(query.missing, source.all_tasks()) if query.missing else [],
     }
+
+
+def _similar(text: str, tasks: list[str]) -> list[str]:
+    return [task for task in tasks if text.lower() in task.lower()] or nearest(text, tasks)
 
 
 PAGE = Page("/jobs", "Jobs", "Jobs", "jobs.html", JobsQuery, look)

@@ -7,6 +7,8 @@
   const word = button.querySelector(".word");
   const gone = document.getElementById("gone");
   const find = document.getElementById("find");
+  const main = document.getElementById("main");
+  const PRESSED = "dibs-pressed";
   const words = { live: "Live", paused: "Paused", lost: "Offline", wait: "…" };
   const LONGEST_WAIT = 10000;
   let source = null;
@@ -73,9 +75,27 @@
     if (!region) return;
     const box = document.createElement("template");
     box.innerHTML = html;
+    const focused = document.activeElement;
     morph(region, box.content);
     reveal(region);
     weigh();
+    // An element loses the focus when its row moves, when it is removed, and when it is disabled.
+    if (document.activeElement !== focused || focused.disabled) {
+      (focused.isConnected && !focused.disabled ? focused : main).focus({ preventScroll: true });
+    }
+  }
+
+  // Identifies a button across page loads. "Resume" takes the place of "Pause".
+  function buttonKey(one) {
+    return `${location.pathname} ${one.value.replace(/^resume /, "pause ") || one.textContent}`;
+  }
+
+  // A button loads a new page. There the focus returns to that button, or else goes to the result of the action.
+  function restoreFocus() {
+    const key = sessionStorage.getItem(PRESSED);
+    sessionStorage.removeItem(PRESSED);
+    const pressed = [...main.querySelectorAll("button:enabled")].find((one) => buttonKey(one) === key);
+    (pressed ?? document.getElementById("did"))?.focus();
   }
 
   // Makes the children of `old` those of `fresh`, and touches only what differs: so focus, ticks, open details,
@@ -115,10 +135,12 @@
     }
     if (have.isEqualNode(wanted)) return;
     const isOpen = have.nodeName === "DETAILS" && have.open;
-    for (const { name } of [...have.attributes]) {
+    // By name: reading `attributes` creates a node for each attribute, which lives as long as its element.
+    for (const name of have.getAttributeNames()) {
       if (!wanted.hasAttribute(name) && !(name === "open" && isOpen) && name !== "hidden") have.removeAttribute(name);
     }
-    for (const { name, value } of wanted.attributes) {
+    for (const name of wanted.getAttributeNames()) {
+      const value = wanted.getAttribute(name);
       if (have.getAttribute(name) !== value && name !== "hidden") have.setAttribute(name, value);
     }
     morph(have, wanted);
@@ -138,6 +160,10 @@
     const name = event.target.dataset ? event.target.dataset.ticks : undefined;
     for (const box of document.querySelectorAll(`input[name="${name}"]`)) box.checked = event.target.checked;
     weigh();
+  });
+
+  main.addEventListener("submit", (event) => {
+    if (event.submitter) sessionStorage.setItem(PRESSED, buttonKey(event.submitter));
   });
 
   document.addEventListener("keydown", (event) => {
@@ -165,4 +191,5 @@
   reveal(document);
   weigh();
   connect();
+  restoreFocus();
 })();
