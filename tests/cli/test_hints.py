@@ -13,7 +13,8 @@ def test_a_task_is_found_by_its_short_name_without_the_app(shell, shared_world):
     broker = shared_world.open()
     broker.send([job("mail", id="it", task="shop.resize"), job("mail", task="shop.other")])
     until(lambda: len(broker.ledger.tasks()) == 2)
-    (shell.directory / "bare.py").write_text(f"import dibs\napp = dibs.Dibs(namespace={shared_world.namespace!r})")
+    namespace = getattr(shared_world, "namespace", "")
+    (shell.directory / "bare.py").write_text(f"import dibs\napp = dibs.Dibs(namespace={namespace!r})")
 
     ran = shell.ok("jobs", "--task", "resize", "-q", "mail ", "--json", DIBS_URL=shared_world.url, DIBS_APP="bare")
 

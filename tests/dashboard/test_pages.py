@@ -7,7 +7,6 @@ import time
 from urllib.parse import quote
 
 import msgspec
-import pytest
 from playwright.sync_api import Browser
 
 from dibs.message import now_ms
@@ -171,7 +170,7 @@ def test_jobs_are_found_by_a_part_of_their_tasks_name(browser: Browser, scene: S
     busy(scene)
 
     with served(scene.app) as dashboard, eye(browser) as tab:
-        for word, tasks in (("Deliver", {"shop.deliver"}), ("shop", {"shop.deliver", "shop.resize"})):
+        for word, tasks in (("Deliver", {"shop.deliver"}), ("shop.re", {"shop.report", "shop.resize"})):
             tab.open(dashboard.url)
             tab.page.get_by_label("Job id or task").fill(word)
             tab.page.keyboard.press("Enter")
