@@ -149,7 +149,8 @@ def test_plain_functions_beside_a_loop_run_when_gevent_patches_late_or_in_part(p
     project.write("@task\ndef do(code): exec(code)\n", "loop", first=first)
 
     with project.worker() as worker:
-        project.call("do", first or "from gevent import monkey; monkey.patch_all()")
+        if not first:
+            project.call("do", "from gevent import monkey; monkey.patch_all()")
         jobs = [project.enqueue("do", "time.sleep(0.02)") for _ in range(9)]
 
         assert [job.result(timeout=60) for job in jobs] == [None] * 9
