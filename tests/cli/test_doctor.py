@@ -55,8 +55,8 @@ def test_no_file_is_a_problem_and_none_is_made(shell: Shell) -> None:
     assert not (shell.directory / "queue.db").exists()
 
 
-def test_a_server_that_does_not_answer_is_an_error(shell: Shell) -> None:
-    assert "can't be reached" in shell.refused("doctor", "--url", "amqp://127.0.0.1:1/", code=1)
+def test_a_server_that_does_not_answer_is_an_error(shell: Shell, closed_port) -> None:
+    assert "can't be reached" in shell.refused("doctor", "--url", f"amqp://127.0.0.1:{closed_port}/", code=1)
 
 
 def test_what_is_in_one_process_alone_can_not_be_examined(shell: Shell) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue
+from dibs.cli.padding import remove_padding
 from dibs.text import visible
 from dibs.version import VERSION
 
@@ -59,7 +61,7 @@ def _examine(options: argparse.Namespace) -> Scene:
     from dibs.app import Dibs  # noqa: PLC0415
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.doctor.scene import gather  # noqa: PLC0415
-    from dibs.errors import UsageError  # noqa: PLC0415
+    from dibs.errors import BrokerError, UsageError  # noqa: PLC0415
     from dibs.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
@@ -74,6 +76,8 @@ def _examine(options: argparse.Namespace) -> Scene:
     if broker.location == "memory://":
         raise UsageError("memory:// is in one process alone: there is nothing to look at.")
     try:
+        with suppress(BrokerError):  # the examination reports it
+            remove_padding(options, broker)
         return gather(
             broker,
             _queues(app, options.names),
