@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+import signal
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
@@ -17,13 +18,12 @@ from tests.workers import Worker
 
 
 @pytest.fixture
-def shell(shell: Shell, rabbit_node: Node) -> Iterator[Shell]:
-    """A shell on RabbitMQ, each release in turn, with queues of its own."""
+def shell(shell: Shell, rabbit_node: Node) -> Shell:
+    """A shell on RabbitMQ with queues of its own."""
     shell.env["DIBS_URL"] = rabbit_node.url
     tasks = shell.directory / "tasks.py"
     tasks.write_text(tasks.read_text().replace("Dibs()", f"Dibs(namespace='t{new_id()[-12:]}')"))
-    yield shell
-    rabbit_node.start()
+    return shell
 
 
 def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
@@ -98,4 +98,4 @@ def test_a_probe_sees_busy_workers_and_a_server_that_hangs(
     try:
         assert rabbit_node.url.rpartition("@")[2].rstrip("/") in shell.refused("status", "--check", code=1)
     finally:
-        rabbit_node.kill()  # which ends the freeze; the fixture starts it again
+        rabbit_node._process.send_signal(signal.SIGCONT)
