@@ -101,6 +101,7 @@ def test_options_may_stand_anywhere(shell):
     assert json.loads(body)["args"] == [1, -2]
     assert bodies(shell, shell.ok("send", "q", "a", "--delay", "0", "b", "--", "-c")) == ["a", "b", "-c"]
     assert bodies(shell, shell.ok("send", "--delay", "0", "--", "-q", "-d")) == ["-d"]
+    assert bodies(shell, shell.ok("send", "q", "-1e5")) == ["-1e5"]
 
 
 def test_a_decimal_keeps_its_digits_and_a_float_stays_a_float(shell):

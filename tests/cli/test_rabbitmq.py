@@ -151,7 +151,10 @@ def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) ->
     said = shell.ok("cancel", job_id).out
     print(shell.ok("worker", "-p", "1", "--burst").err)
 
-    assert said == f"{job_id}  requested: a worker carries it out, should the job not end before\n"
+    assert (
+        said
+        == f"{job_id}  requested: a worker ends it; if it is running, other jobs of its executor may be restarted\n"
+    )
     assert "was cancelled" in shell.refused("result", job_id, "--wait", "20", code=6)
 
 

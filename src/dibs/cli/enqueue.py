@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import open_app
@@ -91,11 +92,10 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
             return typed.digits if isinstance(read, Decimal) else float(typed)
         if isinstance(typed, list):
             items = read if isinstance(read, list | tuple) and read else [None]  # a set may have become shorter
-            return [restore(item, items[place % len(items)]) for place, item in enumerate(typed)]
+            return list(map(restore, typed, cycle(items)))
         if isinstance(typed, dict):
-            return {
-                key: restore(item, read.get(key) if isinstance(read, dict) else None) for key, item in typed.items()
-            }
+            named = read if isinstance(read, dict) else {}
+            return dict(zip(typed, map(restore, typed.values(), map(named.get, typed)), strict=True))
         return typed
 
     def fields(value: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import re
 from collections.abc import Callable
 from typing import Any, NoReturn
 
@@ -18,7 +19,10 @@ _VERBATIM = frozenset({"texts", "token", "password"})
 class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` for values as people type and paste them. Its errors never show a password."""
 
-    _may_intermix = True
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self._may_intermix = True
+        self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
     def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
         """Add an argument whose values are cleaned before they are read. That includes a default that is text."""
