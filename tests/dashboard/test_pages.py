@@ -7,6 +7,7 @@ import time
 from urllib.parse import quote
 
 import msgspec
+import pytest
 from playwright.sync_api import Browser
 
 from dibs.message import now_ms
@@ -217,3 +218,13 @@ def test_lists_on_a_phone_show_id_and_time(browser, scene):
 
             assert dead[-12:] in seen
             assert re.search(r"\d\d:\d\d", seen)
+
+
+def test_the_accessibility_check_finds_faults(browser):
+    with eye(browser) as tab:
+        tab.page.set_content('<p style="color: #eee">pale text</p><button></button>')
+
+        with pytest.raises(AssertionError, match="button-name"):
+            tab.check_access()
+        with pytest.raises(AssertionError, match="color-contrast"):
+            tab.check_access(colours_only=True)

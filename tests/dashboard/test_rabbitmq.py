@@ -116,6 +116,7 @@ def test_during_an_alarm_pages_and_metrics_are_served(rabbit_node: Node) -> None
         return seconds
 
     job = slow.enqueue(1.0)
+    app.close()  # the ledger record follows the job: during the alarm it would block the shared connection
     with served(app) as dashboard, rabbit_node.alarm():
         pages = {
             path: httpx.get(dashboard.url + path, trust_env=False, timeout=30)
@@ -123,7 +124,7 @@ def test_during_an_alarm_pages_and_metrics_are_served(rabbit_node: Node) -> None
         }
     app.close()
 
-    assert {page.status_code for page in pages.values()} == {200}
+    assert {page.status_code for page in pages.values()} == {200}, pages["/metrics"].text
     assert job.id in pages["/jobs"].text
     assert "low on memory" in pages["/workers"].text
     assert "No worker is alive" not in pages["/workers"].text
