@@ -11,9 +11,11 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.flight import flight_of
+from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
 from tests.crash.conftest import Stage
 from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time, operator
+from tests.doctor.looking import look
 from tests.load import Load
 from tests.rabbit_cluster import Cluster
 from tests.waiting import job, until
@@ -89,6 +91,10 @@ def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
     assert "unavailable. queue=plain" in caplog.text
     assert {"default", "plain"} & {info.name for info in stage.app.broker.queues()} == {"default"}
     until(lambda: {"plain", "left"} <= set(re.findall(r"unavailable.*? queue=(\w+)", worker.log)))
+    findings = diagnose(look(cluster.url, stage.app.declared(), namespace=stage.namespace))
+    named = {finding.what.split("'")[1] for finding in findings if finding.name == "queue-unavailable"}
+    assert {f"{stage.namespace}.{queue}" for queue in bad} <= named
+    assert f"{stage.namespace}.default" not in named
 
     cluster.start()
     stage.app.send("plain", "back")

@@ -7,18 +7,20 @@ allowed, then what does not fit. Knows facts, not what is wrong with them.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
-from pika import exceptions
+from pika import ConnectionParameters, exceptions
 
 from dibs.broker import Queue
 from dibs.brokers.rabbitmq import faults, fields, login
-from dibs.brokers.rabbitmq.channel import Channel, Connection, Letter
+from dibs.brokers.rabbitmq.channel import Channel, Connection, Letter, connect
+from dibs.brokers.rabbitmq.copier import requeue_all
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.probe import Probe, ask_each
@@ -29,6 +31,8 @@ from dibs.url import Address
 
 #: Seconds that the server may take to say that it takes a message, or why not.
 _ALARM_TIMEOUT = 3.0
+#: Seconds that an empty queue may take to confirm that it is empty, and that closing its connection may take.
+_LEADER_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 2.0
 #: Seconds for all questions, once the server has answered: they take dozens of round trips.
 _LONGEST = 60.0
 #: The server refuses both, behind its look at the rights: a queue is not made, nothing is consumed.
@@ -125,7 +129,11 @@ class Examination:
         asked = [name for queue in self._queues for name in _pair(names, queue)]
         asked += [names.ledger, names.control, names.lost_queue, *map(names.level, range(LEVELS))]
         depths, unavailable = {}, {}
-        for name, answer in (await ask_each(asked, partial(Probe().depth, connection))).items():
+        answers = await ask_each(asked, partial(Probe().depth, connection))
+        blank = [name for queue in self._queues if answers[name := names.stored(queue.name)] == (0, 0)]
+        checked = await ask_each(blank, partial(_check_leader, connection))
+        answers |= {name: error for name, error in checked.items() if isinstance(error, BrokerUnavailable)}
+        for name, answer in answers.items():
             if isinstance(answer, BrokerUnavailable):
                 unavailable[name] = str(answer)
             elif answer is not None:  # a login that may not ask (from 4.3 on) assumes that the queue exists
@@ -181,6 +189,32 @@ class Examination:
 
 def _pair(names: Names, queue: Queue) -> tuple[str, str]:
     return names.stored(queue.name), names.dead(queue.name)
+
+
+async def _check_leader(shared: Connection, name: str) -> None:
+    """Raise `BrokerUnavailable` if a queue that counts no messages and no consumers does so because it has no leader.
+
+    Only asking for a message shows that. The server may answer by closing the connection, so this opens its own.
+    """
+    closed = asyncio.Event()
+    try:
+        connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
+    except (exceptions.AMQPError, ConnectionError):
+        return  # a connection limit says nothing about the queue
+    try:
+        channel = await Channel.open(connection)
+        if await asyncio.wait_for(channel.get(name), _LEADER_TIMEOUT):  # it arrived just now
+            await requeue_all(channel, name)
+    except (exceptions.AMQPError, TimeoutError) as error:
+        if isinstance(error, TimeoutError) or faults.code_of(error) == faults.INTERNAL_ERROR:
+            raise BrokerUnavailable(f"Queue {name!r} has no leader. Most of its replicas must be running.") from error
+    finally:
+        if connection.is_open:
+            connection.close()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(closed.wait(), _CLOSE_TIMEOUT)
+        if not connection.is_closed:
+            connection.abort()
 
 
 async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
