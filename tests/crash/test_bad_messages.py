@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import sqlite3
 import subprocess
 import sys
@@ -107,7 +108,9 @@ class Scene:
         assert self._over() == self.sent
         assert is_alive(self.worker.pid)
         assert all(info.ready == 0 for info in self.broker.queues(QUEUES))
-        assert [line for line in self.worker.log.splitlines() if any(sign in line for sign in _TROUBLE)] == []
+        # A task's own traceback is indented below the entry about its failure.
+        log = re.sub(r"(job (?:will be tried again|set aside) .*)(?:\n .*)+", r"\1", self.worker.log)
+        assert [line for line in log.splitlines() if any(sign in line for sign in _TROUBLE)] == []
 
     def _count(self) -> int:
         dead = sum(info.dead for info in self.broker.queues(QUEUES))

@@ -7,6 +7,7 @@ before goes on by itself, and says little meanwhile. Clusters are in `test_rabbi
 from __future__ import annotations
 
 import contextlib
+import re
 import signal
 import subprocess
 import sys
@@ -106,13 +107,14 @@ def assert_done(stage: Stage, keys: set[str]) -> None:
 def told(log: str) -> list[str]:
     """Return what a worker said beyond its start and what its tasks did."""
     usual = ("worker ready", "job will be tried again", "job set aside", "is used as it is")
-    return [line for line in log.splitlines() if not any(text in line for text in usual)]
+    entries = re.split(r"\n(?! )", log.strip())  # a task's traceback is indented below its entry
+    return [entry for entry in entries if not any(text in entry for text in usual)]
 
 
 def assert_calm(worker: Worker, *, outages: int = 1) -> None:
     """Assert that a worker is the same process still, and that its log is short and tells no secrets."""
     assert is_alive(worker.pid)
-    assert "Traceback" not in worker.log
+    assert not [entry for entry in told(worker.log) if "Traceback" in entry]
     assert "guest:guest" not in worker.log
     assert len(told(worker.log)) <= CALM * outages
 
@@ -321,6 +323,7 @@ def alarm(node: Node, short_of: str) -> Iterator[None]:
         return
     node.eval(f"rabbit_disk_monitor:set_disk_free_limit({10**15}).")
     try:
+        until(lambda: "disk" in node.eval("rabbit_alarm:get_alarms()."))
         yield
     finally:
         node.eval("rabbit_disk_monitor:set_disk_free_limit(50000000).")

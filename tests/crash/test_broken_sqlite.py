@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import resource
+import shlex
 import shutil
 import signal
 import sqlite3
@@ -325,8 +326,7 @@ def test_a_worker_that_died_without_its_lock_file_is_declared_dead_by_the_comman
     gate.touch()
     other = stage.worker("-p", "1")
     until(lambda: "Nobody can tell whether a worker lives" in other.log)
-    command = re.search(r'sqlite3 (\S+) "(UPDATE .*)" worker', other.log)
-    assert command is not None
+    command = shlex.split(other.log.partition("If it is dead, run: ")[2].splitlines()[0])
 
     assert command[1] == str(stage.world.path)
     with closing(sqlite3.connect(command[1])) as connection, connection:
