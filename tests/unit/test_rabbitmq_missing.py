@@ -199,6 +199,53 @@ def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, capl
     finish(consumer, "b")
 
 
+def test_a_consume_that_silences_the_connection_is_retried_on_another_one(world, monkeypatch):
+    consume = PikaChannel.basic_consume
+
+    def consume_or_silence(channel, queue, *args, **options):
+        if queue == world.stored("b"):
+            channel.connection._on_data_available = lambda _: None
+        return consume(channel, queue, *args, **options)
+
+    monkeypatch.setattr(PikaChannel, "basic_consume", consume_or_silence)
+    monkeypatch.setattr(feed, "_ANSWER_TIMEOUT", 0.2)
+    broker = world.open()
+    consumer = broker.consume(["b", "a"], limit=1)
+    silenced = lane(consumer)
+    until(lambda: consumer.receive(1) == [] and lane(consumer) not in {None, silenced})
+
+    for _ in range(3):
+        broker.send([job("a")])
+        finish(consumer, "a")
+
+
+def test_a_consumer_may_have_more_queues_than_a_connection_has_channels(world, rabbit_node):
+    broker, queues = world.open(), list("abcdefghijklmnopq")
+    broker.declare([Queue(name=queue, type="classic") for queue in queues])
+    broker.send([job(queue) for queue in queues])
+
+    rabbit_node.eval("application:set_env(rabbit, channel_max, 16).")
+    try:
+        got = receive(broker.consume(queues, limit=len(queues)), len(queues))
+    finally:
+        rabbit_node.eval("application:set_env(rabbit, channel_max, 2047).")
+
+    assert sorted(delivery.message.queue for delivery in got) == queues
+
+
+@pytest.mark.releases
+@pytest.mark.parametrize("kind", ["classic", "plain-quorum"])
+@pytest.mark.parametrize("may_declare", [True, False])
+def test_a_queue_of_an_unexpected_type_is_consumed(world, caplog, kind, may_declare):
+    broker = world.open()
+    broker.declare([Queue(name="a", type=kind)])
+    broker.send([job("a")])
+
+    finish(world.open(may_declare=may_declare).consume(["a"], limit=1), "a")
+
+    assert "PRECONDITION_FAILED - invalid arg" not in caplog.text
+
+
 def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.declare([Queue(name="a"), Queue(name="b")])
@@ -211,7 +258,10 @@ def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorl
 
         receive(consumer, 1)
         assert receive_nothing(consumer, within=0.5)
-        rabbit_node.ctl("set_permissions", "worker", ".*", ".*", ".*")
+        everything = '<<".*">>, ' * 3
+        rabbit_node.eval(
+            f'rabbit_auth_backend_internal:set_permissions(<<"worker">>, <<"/">>, {everything}<<"test">>).'
+        )
 
         (late,) = receive(consumer, 1)
         assert late.message.queue == "b"

@@ -88,7 +88,9 @@ class Feed:
         self._flushed: asyncio.Event | None = None
         self._received = 0
         self._pause = _PAUSE
-        self._is_cancelled = self._is_timed_out = self._is_classic = False
+        self._is_cancelled = self._is_timed_out = False
+        #: None: assume that a queue which was declared without arguments is classic.
+        self._is_classic: bool | None = None
         #: The connection was lost during a request of this feed, which may have been the cause.
         self._needs_trial = False
 
@@ -128,6 +130,14 @@ class Feed:
         self._after_cancel.append(function)
         self._report_cancelled()
 
+    def fail(self, error: Exception) -> None:
+        """Note why the queue is unavailable. A repeated reason is logged once."""
+        if self.error is None or faults.code_of(error) != faults.code_of(self.error):
+            text = "A queue is unavailable; it is skipped until it is back. queue=%s error=%s"
+            _log.warning(text, self.queue, faults.text_of(error))
+        self.error = error
+        self._receiver.on_health(self)
+
     def close(self) -> None:
         """Stop serving the queue. The channel stays open for acknowledgements."""
         if self._task is not None:
@@ -147,7 +157,7 @@ class Feed:
                 if not self._is_classic and "x-consumer-timeout" in faults.text_of(error):
                     self._is_classic = True
                     continue
-                self._fail(error)
+                self.fail(error)
             if not self._is_timed_out:
                 await asyncio.sleep(self._pause * random.uniform(0.5, 1.0))  # spreads the retries of many workers
                 self._pause = min(2 * self._pause, _LONGEST_PAUSE)
@@ -156,9 +166,10 @@ class Feed:
 
     async def _try_apart(self, shared: Connection) -> None:
         """Consume briefly on a test connection: a quorum queue without a leader closes its consumer's connection."""
+        closed = asyncio.Event()
         async with self._receiver.trials:
             try:
-                connection = await connect(cast("ConnectionParameters", shared.params), lambda _: None)
+                connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
             except (exceptions.AMQPError, ConnectionError):
                 return  # a connection limit must not exclude the queue for ever
             try:
@@ -172,14 +183,13 @@ class Feed:
                     await self._cancel(channel, arrivals)
                     if any(hold.record is not None for hold in lane.open.values()):
                         await self._receiver.holds.records.finish()
-                    await channel.call(channel.raw.basic_qos, prefetch_count=1)  # confirms the requeue
+                    connection.close()
+                    await closed.wait()
             except TimeoutError as error:
                 raise _no_answer(_TRIAL_TIMEOUT) from error
             finally:
                 self._drop_lane()
-                if connection.is_open:
-                    connection.close()
-                    asyncio.get_running_loop().call_later(_ANSWER_TIMEOUT, _abort_if_stuck, connection)
+                _abort(connection)
         self._needs_trial = False
 
     async def _open(self, connection: Connection) -> tuple[Lane, Arrivals]:
@@ -244,7 +254,7 @@ class Feed:
         Before the server closes a connection, it waits for all its channels, also for those that a dead node blocks.
         """
         await asyncio.sleep(_ANSWER_TIMEOUT)
-        self._fail(_no_answer(_ANSWER_TIMEOUT))
+        self.fail(_no_answer(_ANSWER_TIMEOUT))
         is_alive = asyncio.Event()
         self._chores.begin(_ping(connection, is_alive))
         await asyncio.sleep(_ANSWER_TIMEOUT)
@@ -260,7 +270,7 @@ class Feed:
 
     async def _consume(self, channel: Channel, tag: str) -> None:
         # RabbitMQ 4.3 lifts the timeout of any quorum queue for this argument, and refuses it for a classic queue.
-        is_classic = self._is_classic or self.queue in self._topology.classic
+        is_classic = self.queue in self._topology.classic if self._is_classic is None else self._is_classic
         await channel.call(
             channel.raw.basic_consume,
             queue=self._topology.names.stored(self.queue),
@@ -281,13 +291,6 @@ class Feed:
         while self._after_cancel and not self._obsolete:
             self._after_cancel.pop(0)()
 
-    def _fail(self, error: Exception) -> None:
-        if self.error is None or faults.code_of(error) != faults.code_of(self.error):
-            text = "A queue is unavailable; it is skipped until it is back. queue=%s error=%s"
-            _log.warning(text, self.queue, faults.text_of(error))
-        self.error = error
-        self._receiver.on_health(self)
-
     def _on_arrivals(self, lane: Lane, batch: Sequence[Arrival]) -> None:
         self._received += len(batch)
         self._receiver.on_arrivals(self, lane, batch)
@@ -295,6 +298,7 @@ class Feed:
     def _on_cancelled(self, frame: Any) -> None:
         if frame.method.consumer_tag in self._consumers:
             self._is_cancelled = True
+            self._is_classic = False  # 4.3 also cancels at a timeout, and a virtual host may default to quorum queues
             self.unsubscribe()
 
     def _on_closed(self, lane: Lane, reason: Exception) -> None:
@@ -308,6 +312,25 @@ class Feed:
         self._obsolete.clear()
         self.unsubscribe()
         self._report_cancelled()
+
+
+async def serve_apart(shared: Connection, feeds: Sequence[Feed]) -> None:
+    """Serve feeds that `shared` has no channels for through another connection to the same node, until cancelled."""
+    losses: asyncio.Queue[BaseException] = asyncio.Queue()
+    while True:
+        try:
+            connection = await connect(cast("ConnectionParameters", shared.params), losses.put_nowait)
+        except (exceptions.AMQPError, ConnectionError) as error:
+            for feed in feeds:
+                feed.fail(BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}"))
+        else:
+            for feed in feeds:
+                feed.start(connection)
+            try:
+                await losses.get()
+            finally:
+                _abort(connection)
+        await asyncio.sleep(_PAUSE)
 
 
 async def _ping(connection: Connection, answered: asyncio.Event) -> None:
@@ -325,7 +348,7 @@ async def _close_when_empty(lane: Lane) -> None:
         await asyncio.sleep(_CLOSE_INTERVAL)
 
 
-def _abort_if_stuck(connection: Connection) -> None:
+def _abort(connection: Connection) -> None:
     if not connection.is_closed:
         connection.abort()
 

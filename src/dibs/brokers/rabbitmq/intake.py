@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.arrivals import Arrival
 from dibs.brokers.rabbitmq.bell import Bell
 from dibs.brokers.rabbitmq.channel import Connection
 from dibs.brokers.rabbitmq.chores import Chores
-from dibs.brokers.rabbitmq.feed import Feed
+from dibs.brokers.rabbitmq.feed import Feed, serve_apart
 from dibs.brokers.rabbitmq.hold import Hold, Lane, key_of
 from dibs.brokers.rabbitmq.holds import Holds
 from dibs.brokers.rabbitmq.ledger import entries
@@ -42,6 +42,8 @@ from dibs.url import Address
 _STOP_TIMEOUT = 2.0
 #: The most test connections that are open at once.
 _TRIALS = 16
+#: Channels of a connection that are left for the ledger, the roll call and renewals.
+_SPARE_CHANNELS = 8
 #: The largest prefetch that AMQP can say.
 _MOST = 65535
 
@@ -79,6 +81,7 @@ class Intake:
         self._starting = set(self._feeds.values())
         self._turns = Turns(self._unfilled_room, lambda feed: feed.widen(self.capacity))
         self.trials = asyncio.Semaphore(_TRIALS)
+        self._extra_connections: list[asyncio.Task[None]] = []
         self._is_stopped = False
         self._hoard_timer: asyncio.TimerHandle | None = None
         self.bell = Bell()
@@ -119,7 +122,10 @@ class Intake:
         self._chores.begin(self._establish(connection))
 
     def on_lost(self, error: BaseException) -> None:
-        """Do nothing: the channel has told."""
+        """End the extra connections too. Each channel reports its own loss."""
+        del error
+        while self._extra_connections:
+            self._extra_connections.pop().cancel()
 
     def on_refused(self, error: AccessRefused) -> None:
         """Tell the owner that nobody is let in with this login."""
@@ -234,9 +240,15 @@ class Intake:
             return
         self.holds.returns.counts_requeues = release_of(connection) < (4, 3)
         self._renewal.begin(connection)
-        for feed in self._feeds.values():
+        feeds = list(self._feeds.values())
+        share = max(1, (connection.params.channel_max - _SPARE_CHANNELS) // 2)  # a declare may need two channels
+        for feed in feeds[:share]:
             feed.start(connection)
-        if not self._feeds:
+        self._extra_connections = [
+            asyncio.create_task(serve_apart(connection, feeds[first : first + share]))
+            for first in range(share, len(feeds), share)
+        ]
+        if not feeds:
             self._tell(None)
         if self.roll is not None:
             await self.roll.join(connection)

@@ -16,14 +16,13 @@ import msgspec
 
 from dibs.brokers.rabbitmq import fields, plainform
 from dibs.brokers.rabbitmq.plainform import Plain
+from dibs.limits import HEADER_BYTES
 from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, new_id
 from dibs.outcome import DeadLetter, clip_error
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: The most that properties and headers of a new message may take.
-HEADER_BYTES = 64 * 1024
-#: The most that they can take: they must fit one frame of 128 KiB, a larger one closes the whole connection.
+#: The limit on properties and headers: they must fit one frame of 128 KiB, a larger one closes the whole connection.
 _FRAME_BYTES = 127 * 1024
 #: Longest text that AMQP carries as a property, a name or a routing key.
 SHORT_STRING_BYTES = fields.SHORT_STRING_BYTES
