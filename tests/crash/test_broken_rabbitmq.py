@@ -321,12 +321,13 @@ def alarm(node: Node, short_of: str) -> Iterator[None]:
         with node.alarm():
             yield
         return
-    node.eval(f"rabbit_disk_monitor:set_disk_free_limit({10**15}).")
+    # Raised directly: a disk limit has no effect on a server that runs in a chroot.
+    node.eval("rabbit_alarm:set_alarm({{resource_limit, disk, node()}, []}).")
     try:
         until(lambda: "disk" in node.eval("rabbit_alarm:get_alarms()."))
         yield
     finally:
-        node.eval("rabbit_disk_monitor:set_disk_free_limit(50000000).")
+        node.eval("rabbit_alarm:clear_alarm({resource_limit, disk, node()}).")
 
 
 def test_what_an_operator_deletes_is_made_again(stage: Stage, rabbit_node: Node) -> None:

@@ -113,7 +113,8 @@ def test_workers_try_a_missing_queue_at_different_moments(world, monkeypatch):
     pauses = []
 
     async def sleep(seconds):
-        pauses.append(seconds)
+        if seconds != feed._ANSWER_TIMEOUT:
+            pauses.append(seconds)
         await asyncio.sleep(seconds)
 
     monkeypatch.setattr(feed, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
