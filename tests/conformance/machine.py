@@ -145,7 +145,8 @@ class Machine(RuleBasedStateMachine):
         for delivery in got:
             self.model.receive(delivery)
         holder.held += got
-        if self.capabilities.priorities == 10:
+        # RabbitMQ pushes jobs before they are asked for, and 4.3 delivers requeued ones before all priorities.
+        if self.capabilities.priorities == 10 and self.capabilities.has_atomic_settle:
             self._check_priorities(got[: len(sure)], sure)
 
     def _check_priorities(self, got: Sequence[Delivery], sure: Sequence[Job]) -> None:

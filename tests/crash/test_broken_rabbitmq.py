@@ -270,7 +270,8 @@ def test_an_alarm_holds_up_producers_and_outcomes_and_nothing_else(
     for key in sorted(slow):
         stage.enqueue("work", key, 4.0 if key == "slow 0" else 0.1)  # an alarm takes its time to go off
     stage.enqueue("fail_once", "retried")
-    stage.enqueue("bury", "buried")
+    last = stage.enqueue("bury", "buried")
+    until(lambda: stage.status(last) is not None)  # a late write to the ledger would meet the alarm first
 
     with alarm(rabbit_node, short_of):
         with pytest.raises(HandoverUncertain, match=short_of) as first:  # only now does the server say so
