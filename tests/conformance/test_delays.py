@@ -93,9 +93,11 @@ def test_a_delayed_job_reaches_its_own_queue_only(world: World, queue: str) -> N
 def test_a_job_that_is_due_goes_before_one_of_lower_priority_that_wakes_a_worker(world: World) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
-    broker.send([job("a", b"high", priority=9, delay=0.05)])
+    broker.send([job("a", b"high", priority=9, delay=0.5)])
     assert consumer.receive(1) == []  # so that it waits, and is woken
-    time.sleep(0.1)
+    time.sleep(0.55)
+    if not broker.capabilities.has_atomic_settle:  # RabbitMQ takes a moment to move a due job to its queue
+        until(lambda: broker.queues()[0].ready == 1)
 
     broker.send([job("a", b"low", priority=3)])
 
