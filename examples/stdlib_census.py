@@ -116,7 +116,8 @@ def show_progress(title: str, done: int, total: int) -> None:
 def standard_library() -> list[str]:
     root = Path(sysconfig.get_path("stdlib"))
     foreign = {"site-packages", "dist-packages"}
-    return sorted(str(path) for path in root.rglob("*.py") if foreign.isdisjoint(path.relative_to(root).parts))
+    packages = [folder for folder in root.iterdir() if folder.is_dir() and folder.name not in foreign]
+    return sorted(map(str, [*root.glob("*.py"), *(path for folder in packages for path in folder.rglob("*.py"))]))
 
 
 def summarize(found: dict[str, Figures]) -> list[str]:
