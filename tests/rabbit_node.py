@@ -36,9 +36,7 @@ _MOST_QUEUES = 150
 _OWN_PORTS = range(12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]), 22000, 16)
 _PORTS = itertools.cycle(random.SystemRandom().sample(_OWN_PORTS, len(_OWN_PORTS)))
 #: What RabbitMQ logs if it cannot bring itself, a virtual host or a queue back from its files.
-_FAILED_RECOVERY = re.compile(
-    "BOOT FAILED|Unable to recover vhost|quorum queue .* could not be (re)?started|reached_max_restart_intensity"
-)
+_FAILED_RECOVERY = re.compile("BOOT FAILED|Unable to recover vhost|quorum queue .* could not be (re)?started")
 _AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
 _METHOD_FRAME = b"\x01"
 

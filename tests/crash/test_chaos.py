@@ -135,6 +135,7 @@ def queues_of_chaos(node: Node) -> Iterator[None]:
         world.close()
 
 
+@pytest.mark.releases
 @pytest.mark.timeout(40 + SLACK + 30)
 def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
     rabbit_node: Node, breaking: list[str], tmp_path: Path

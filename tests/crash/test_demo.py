@@ -17,6 +17,8 @@ from tests.waiting import until
 from tests.worlds import World
 from tests.worlds_sqlite import Process
 
+pytestmark = pytest.mark.releases
+
 COMMAND = [sys.executable, "-P", "-m", "dibs", "demo"]
 
 

@@ -73,5 +73,5 @@ def _owned(counted: CDPSession) -> tuple[float, ...]:
     counted.send("HeapProfiler.collectGarbage")
     told = {each["name"]: each["value"] for each in counted.send("Performance.getMetrics")["metrics"]}
     gc.collect()
-    objects = sum(type(each).__module__.startswith("dibs.") for each in gc.get_objects())
+    objects = sum(str(type(each).__module__).startswith("dibs.") for each in gc.get_objects())
     return told["Nodes"], told["JSEventListeners"], told["JSHeapUsedSize"], objects

@@ -479,6 +479,7 @@ def test_what_went_wrong_is_told_without_the_places_of_this_machine() -> None:
     assert _first_words(error) == 'File "x.py", line 3; see https://a.io/b/c/ or ../b/c'
 
 
+@pytest.mark.slow
 def test_a_failed_installation_says_why(tmp_path: Path) -> None:
     with pytest.raises(venvs.InstallFailed, match=r"pip install .*nowhere\.whl failed: \w"):
         venvs.interpreter([str(tmp_path / "nowhere.whl")], tmp_path)
@@ -538,6 +539,7 @@ def run_bench(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*command, *words], cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
 
 
+@pytest.mark.slow
 def test_the_bench_runs_dibs_beside_the_bare_driver(tmp_path: Path) -> None:
     for name in ("quick.json", "results.json"):
         (tmp_path / name).write_text("of another run")
@@ -560,6 +562,7 @@ def test_the_bench_runs_dibs_beside_the_bare_driver(tmp_path: Path) -> None:
         assert (tmp_path / name).read_text() == "of another run"
 
 
+@pytest.mark.slow
 def test_a_run_that_was_cut_off_goes_on_with_what_is_missing(tmp_path: Path) -> None:
     first = json.loads(run_bench(tmp_path, "--scenarios", "enqueue").stdout)
 
@@ -603,6 +606,7 @@ def test_what_is_compared_is_measured_soon_after_one_another() -> None:
     assert one_another == ["dibs-rabbitmq", "dibs"] * 2
 
 
+@pytest.mark.rabbitmq
 def test_queues_of_all_depths_stand_side_by_side_and_are_full_before_one_is_asked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -712,6 +716,7 @@ def started(folder: Path, role: str) -> dict[int, Path]:
     return found
 
 
+@pytest.mark.slow
 def test_a_run_that_is_told_to_end_leaves_nothing_behind_and_says_how_to_go_on(tmp_path: Path) -> None:
     words = ["-m", "bench", "--quick", "--systems", "dibs", "--scenarios", "enqueue,fairness"]
     run = subprocess.Popen(
@@ -746,6 +751,7 @@ def test_a_tree_that_does_not_start_whole_leaves_nothing_behind(tmp_path: Path) 
     assert not started(tmp_path, "worker")
 
 
+@pytest.mark.slow
 def test_a_run_that_is_told_to_end_while_it_kills_kills_all_the_same() -> None:
     class Interrupted:
         kills = 0

@@ -330,7 +330,7 @@ def test_a_refused_login_is_told_at_once(rabbit_node: Node, login: str) -> None:
     [
         ("amqp://guest:secret@127.0.0.1:1/", "refused"),
         ("amqp://guest:secret@no-such-host.invalid/", "can't be reached"),
-        ("amqps://guest:secret@127.0.0.1:{port}/", "can't be reached"),
+        ("amqps://guest:secret@127.0.0.1:{port}/", "does not answer with TLS"),
     ],
 )
 def test_an_unreachable_server_is_told_with_the_reason(rabbit_node: Node, place: str, reason: str) -> None:
