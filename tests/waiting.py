@@ -34,6 +34,13 @@ def receive(consumer: Consumer, count: int, *, limit: int | None = None, within:
         select.select([consumer], [], [], left if patience is None else min(left, patience))
 
 
+def receive_exactly(consumer: Consumer, count: int) -> list[Delivery]:
+    """Wait for `count` deliveries, and fail if fewer come or another one follows."""
+    got = receive(consumer, count) + receive(consumer, 1, within=0.3)
+    assert len(got) == count, got
+    return got
+
+
 def receive_nothing(consumer: Consumer, *, within: float = 0.3) -> bool:
     """Tell whether nothing comes for that long."""
     return receive(consumer, 1, within=within) == []
