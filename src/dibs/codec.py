@@ -31,7 +31,7 @@ def encode(value: Any) -> bytes:
         return b"null"
     try:
         data = ENCODER.encode(value)
-        has_nan = b"null" in data and contains_nan(value)
+        has_nan = data.find(b"null") >= 0 and contains_nan(value)  # faster than `in`
     except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
         raise BadArguments(f"The value can't be written as JSON: {one_line(error)}.") from None
     if has_nan:

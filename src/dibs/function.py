@@ -82,7 +82,7 @@ class Signature:
             raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
         if has_nan:
             self._blame(self._bind(args, kwargs))
-        types = tuple(map(type, args))
+        types = (*map(type, args),)  # faster than `tuple`
         if kwargs or types != self._sure_types:
             is_flat = not kwargs and SCALARS.issuperset(types)
             if not (is_flat and self._is_untyped) and self._read_at_once(body) is None:
@@ -90,7 +90,7 @@ class Signature:
                     self._decode_values(body)
                 except Unreadable as error:
                     raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
-            if not is_flat and self._loose and find_non_json([*args, kwargs]):
+            if not is_flat and self._loose and find_non_json([*args, *kwargs.values()]):
                 self._warn_of_changes(args, kwargs)
         return body
 
@@ -130,7 +130,9 @@ class Signature:
             BadTask: an annotation can't be resolved or has no JSON form.
         """
         if (found := self._read_at_once(body)) is not None:
-            values = [value for value in msgspec.structs.astuple(found) if value is not msgspec.UNSET]
+            values = [*msgspec.structs.astuple(found)]
+            while values and values[-1] is msgspec.UNSET:
+                values.pop()
             if len(values) in self._fitting:
                 return values, {}
         args, kwargs = self._decode_values(body)

@@ -101,7 +101,7 @@ class Unwatched:
         return []
 
 
-class Call(msgspec.Struct, frozen=True, kw_only=True):
+class Call(msgspec.Struct, frozen=True):
     """A function with its arguments decoded, ready to run."""
 
     message: Message
@@ -138,8 +138,10 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
             RUNNING.reset(token)
         if FORKS.depth != depth:
             exit_child(None)
-        run = _over(watch, started)
-        if result is not None and inspect.isawaitable(result):
+        run = Run(started, now_ms(), watch.lines())
+        if result is None and self.body is None:  # most jobs
+            return Done(b"null", None, run)
+        if type(result) not in codec.SCALARS and inspect.isawaitable(result):
             return self._never_ran(
                 result,
                 "is no coroutine function, but returned something to await, so nothing of it ran. If a decorator "
@@ -275,15 +277,8 @@ class Runner:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:
             return Dead("bad-arguments", clip_error(str(error)))
-        return Call(
-            message=message,
-            function=task.function,
-            args=args,
-            kwargs=kwargs,
-            policy=task.policy,
-            is_async=task.is_async,
-            body=self._task_bodies.get(message.task),
-        )
+        body = self._task_bodies.get(message.task)
+        return Call(message, task.function, args, kwargs, task.policy, task.is_async, body)
 
     def _is_plain(self, message: Message) -> bool:
         """Tell whether a message with an unknown `type` is another program's message for an `@app.consumer`."""

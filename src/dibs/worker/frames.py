@@ -152,15 +152,15 @@ class Inbox:
         buffer = self._buffer
         buffer += data
         frames: list[Frame] = []
-        start = 0
-        while len(buffer) - start >= 4:
+        start, size = 0, len(buffer)
+        while size - start >= 4:
             length = _LENGTH.unpack_from(buffer, start)[0]
             if length > _LONGEST:
                 if frames:
                     break
                 raise msgspec.DecodeError(f"a frame of {length} bytes")
             end = start + 4 + length
-            if end > len(buffer):
+            if end > size:
                 break
             try:
                 frames.append(self._decoder.decode(buffer[start + 4 : end]))

@@ -178,7 +178,10 @@ class Supervisor:
     def _read(self, child: Child) -> None:
         try:
             for frame in child.read():
-                self._on_frame(child, frame)
+                if type(frame) is Finished:  # one per job, and `match` is slow
+                    self._on_finished(child, frame.number, frame.outcome)
+                else:
+                    self._on_frame(child, frame)
         except msgspec.DecodeError as error:
             log.error("executor killed: what it said can't be read pid=%d error=%s", child.pid, error)
             child.kill()
@@ -189,8 +192,6 @@ class Supervisor:
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
-            case Finished(number=number, outcome=outcome):
-                self._on_finished(child, number, outcome)
             case Began():
                 self._upkeep.begin(child, frame)
             case Said(number=number, note=note):

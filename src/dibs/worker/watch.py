@@ -123,7 +123,7 @@ class FunctionWatch(Watch):
         interrupter: Interrupter,
         timeout: float | None = None,
     ) -> None:
-        super().__init__(line, teller, number, message)
+        Watch.__init__(self, line, teller, number, message)  # `super()` is slow before Python 3.12
         self._interrupter = interrupter
         self._timeout = timeout
         #: Which thread the function runs on.
