@@ -14,11 +14,15 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from threading import Thread
-from types import CellType
+from types import CellType, FunctionType
 from typing import Any
+
+from dibs.codec import SCALARS
 
 #: Most decorators that are followed, and most items of a result that are inspected.
 _MOST = 100
+#: Results of these types cannot be a deferred call.
+_DATA = SCALARS | {dict, list}
 #: The generators and coroutines that observed bodies have created in the current run.
 _CREATED: ContextVar[list[Any]] = ContextVar("dibs-created-bodies")
 
@@ -26,8 +30,9 @@ _CREATED: ContextVar[list[Any]] = ContextVar("dibs-created-bodies")
 class Body:
     """The innermost function of a decorated task."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
+    def __init__(self, layers: list[Callable[..., Any]]) -> None:
+        #: The functions below the outermost decorator. The last one is the body.
+        self._layers = layers
 
     @staticmethod
     def of(task: Callable[..., Any]) -> Body | None:
@@ -40,7 +45,7 @@ class Body:
         for outer, inner in itertools.pairwise(layers):
             if _is_lazy(inner):
                 _observe(outer, inner)
-        return Body(layers[-1])
+        return Body(layers[1:])
 
     def begin(self) -> None:
         """Start observing. Each run has a context of its own, which ends with it."""
@@ -49,14 +54,14 @@ class Body:
     def has_not_run(self, result: Any) -> bool:
         """Tell whether the decorators left the body unstarted, or returned a function that would call it."""
         created = _CREATED.get()
-        if not created and result is None:
+        if not created and type(result) in _DATA:
             return False
-        if _code(result) is not None and _code(result) is getattr(self._function, "__code__", None):
+        if _code(result) is not None and _code(result) is getattr(self._layers[-1], "__code__", None):
             created = [*created, result]
         started = {_code(each) for each in created if not _is_unstarted(each)}
         if any(_code(each) not in started for each in created):
             return True
-        return any(each is self._function for each in _deferred(result))
+        return any(each is layer for each in _deferred(result) for layer in self._layers)
 
 
 def find_unevaluated(result: Any) -> str | None:
@@ -128,7 +133,8 @@ def _inner(outer: Any) -> Any:
     if isinstance(outer, functools.partial):
         return outer.func
     held = [value for _, value in _cells(outer)] + list(getattr(outer, "__dict__", {}).values())
-    functions = [value for value in held if inspect.isfunction(value) or isinstance(value, _Observed)]
+    # `isinstance` would evaluate a lazy proxy, such as Django's settings.
+    functions = [value for value in held if type(value) in (FunctionType, _Observed)]
     if len(functions) != 1:
         return None
     inner: Any = functions[0]
@@ -152,7 +158,7 @@ def _deferred(result: Any) -> list[Any]:
         held = list(inspect.getgeneratorlocals(result).values())
     else:
         held = [value for _, value in _cells(result)]
-    return [value.func if isinstance(value, _Observed) else value for value in (result, *held)]
+    return [value.func if type(value) is _Observed else value for value in (result, *held)]
 
 
 def _is_lazy(function: Any) -> bool:
