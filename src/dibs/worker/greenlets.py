@@ -10,7 +10,7 @@ from types import BuiltinFunctionType
 from typing import Any
 
 # This module is imported before the app, so it has the originals for modules that are imported later.
-__all__ = ["SimpleQueue", "find_gevent", "has_green_threads", "start_new_thread"]
+__all__ = ["SimpleQueue", "find_gevent", "has_green_threads", "start_new_thread", "suspend_others"]
 
 
 def find_gevent() -> Any:
@@ -22,3 +22,15 @@ def find_gevent() -> Any:
 def has_green_threads() -> bool:
     """Tell whether `threading.Thread` starts a greenlet, which runs only while the others wait."""
     return not isinstance(threading.get_ident, BuiltinFunctionType)
+
+
+def suspend_others(greenlets: set[Any]) -> None:
+    """Never resume these greenlets, except the current one. Killing them would run their `finally` blocks."""
+    gevent = sys.modules["gevent"]
+    others = greenlets - {gevent.getcurrent()}
+
+    def on_switch(*_: object) -> None:
+        while gevent.getcurrent() in others:
+            gevent.get_hub().switch()
+
+    sys.modules["greenlet"].settrace(on_switch)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from contextvars import copy_context
+from typing import Any
 
 from dibs.lifespan import finish
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Start
+from dibs.worker.greenlets import suspend_others
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter
 from dibs.worker.relay import Relay, Runner
 
@@ -45,27 +48,30 @@ def _serve_on_greenlets(executor: Executor) -> None:
     line, gevent = executor.line, executor.gevent
     interrupter = MainThreadInterrupter(line, executor.alarms)
     executor.isolation.save()
-    free = executor.slots
+    busy: set[Any] = set()
 
     def work(start: Start | None) -> None:
-        nonlocal free
         try:
             while start is not None:
                 line.send(Finished(start.number, executor.run(start, interrupter)))
                 start = line.take()
         except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job for ever
             end_with(error)
-        free += 1
+        busy.remove(gevent.getcurrent())
+
+    def stop_serving() -> None:
+        readable.stop()
+        suspend_others(busy)
 
     hub = gevent.get_hub()
     readable = hub.loop.io(line.fileno(), _GEVENT_READ)
+    os.register_at_fork(after_in_child=stop_serving)  # unlike threads, greenlets survive a fork
     with line.reading:  # the signal handler must not take the frames that this greenlet waits for
         while not line.is_stopped:
             hub.wait(readable)
             line.read()
-            while free and (start := line.take()) is not None:
-                free -= 1
-                gevent.spawn(copy_context().run, work, start)
+            while len(busy) < executor.slots and (start := line.take()) is not None:
+                busy.add(gevent.spawn(copy_context().run, work, start))
 
 
 def _serve_on_threads(executor: Executor) -> None:
