@@ -166,6 +166,8 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         """Tell whether an identical letter came before, as it does after a walk was killed while it made copies."""
         if received.marks.put is None:
             return False  # another program may have sent the same message twice
+        if self._copier is None or not all(channel.is_open for channel in self._channels):
+            return False  # it may be the same letter, redelivered, and no copy would take its place
         content = msgspec.msgpack.encode([received.message, received.marks.put], order="deterministic")
         digest = hashlib.blake2b(content, digest_size=16).digest()
         is_seen = digest in self._seen
