@@ -102,6 +102,8 @@ class RabbitConsumer:
             is_short = intake.can_widen
         if room > 0 and is_short:
             intake.link.post(intake.want, room)
+        elif deliveries and intake.may_starve:
+            intake.link.post(intake.on_filled)
         return deliveries
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:

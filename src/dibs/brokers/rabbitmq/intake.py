@@ -109,6 +109,11 @@ class Intake:
         """Whether `want` may have an effect. On any thread."""
         return self.capacity < self.limit or bool(self._turns.waiting)
 
+    @property
+    def may_starve(self) -> bool:
+        """Whether a queue may be without a subscription until the owner has room. On any thread."""
+        return not self.capacity or bool(self._turns.waiting)
+
     def write(self, noted: Sequence[Entry]) -> None:
         """Have entries written to the ledger, some time soon. On any thread."""
         publisher = self._publisher()
@@ -141,12 +146,13 @@ class Intake:
             if feed.lane is not None
             for hold in feed.lane.open.values()
         )
-        if (capacity := min(room + held, self.limit)) > self.capacity:
-            self.capacity = capacity
-            for feed in self._feeds.values():
-                if feed not in self._turns.waiting:
-                    feed.widen(capacity)
+        self._widen(min(room + held, self.limit))
         self._turns.wake()
+
+    def on_filled(self) -> None:
+        """Note that deliveries filled all the owner's room at once. While that goes on, `want` is never called."""
+        self._widen(1)
+        self._turns.overtake()
 
     async def stop(self, _: Connection) -> None:
         """Receive nothing more, and begin to store what is to be published again before it is let go of."""
@@ -224,6 +230,13 @@ class Intake:
         untaken = self._withdraw(lambda delivery: delivery.receipt.lane is lane)
         self.holds.lose(lane, {delivery.receipt for delivery in untaken})
         return self._renewal.learn(reason, is_lease=False)
+
+    def _widen(self, capacity: int) -> None:
+        if capacity > self.capacity:
+            self.capacity = capacity
+            for feed in self._feeds.values():
+                if feed not in self._turns.waiting:
+                    feed.widen(capacity)
 
     def _tell(self, error: DibsError | None) -> None:
         with self.bell.lock:

@@ -16,6 +16,8 @@ from dibs.brokers.rabbitmq.feed import Feed
 HOARD_LIMIT = 0.05
 #: Seconds for which empty or slow queues may keep a slot idle. Then all queues are subscribed to at once.
 _PATIENCE = 1.0
+#: How often in a row other queues may fill the worker before a waiting queue is subscribed to without a free slot.
+_OVERTAKES = 8
 
 
 class Turns:
@@ -33,6 +35,7 @@ class Turns:
         self._room = room
         self._release = release
         self._has_room = asyncio.Event()
+        self._overtakes = 0
         self._task: asyncio.Task[None] | None = None
 
     def add(self, feed: Feed) -> None:
@@ -43,6 +46,11 @@ class Turns:
 
     def wake(self) -> None:
         """Note that the worker has room."""
+        self._has_room.set()
+
+    def overtake(self) -> None:
+        """Note that the worker's room was filled before the next feed could use it."""
+        self._overtakes += 1
         self._has_room.set()
 
     async def _run(self) -> None:
@@ -57,7 +65,10 @@ class Turns:
         busy, patience = 0.0, _PATIENCE
         for feed in tuple(self.waiting):
             full_since = time.monotonic()
+            self._overtakes = 0
             while (room := self._room()) <= 0:
+                if self._overtakes > _OVERTAKES:
+                    return False
                 self._has_room.clear()
                 await self._has_room.wait()
             began = time.monotonic()

@@ -1,0 +1,46 @@
+"""Queues that keep a worker busy do not starve a queue that has no subscription at the moment."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs.brokers.rabbitmq import feed, intake
+from dibs.outcome import Done
+from tests.waiting import job, receive, until
+from tests.worlds_rabbitmq import RabbitWorld
+
+
+@pytest.fixture
+def world(rabbit_node):
+    with closing(RabbitWorld(rabbit_node)) as made:
+        yield made
+
+
+@pytest.mark.parametrize("cause", ["waits for its turn", "has a new channel"])
+def test_a_queue_is_served_while_others_fill_every_free_slot(world, monkeypatch, cause):
+    monkeypatch.setattr(feed, "_PAUSE", 0.01)
+    broker = world.open()
+    broker.send([job("first")])
+    consumer = broker.consume(["first", "quiet", "busy", "busier"], limit=1)
+    (running,) = receive(consumer, 1)
+    inner = consumer._intake
+    quiet = inner._feeds["quiet"]
+    until(lambda: [info.consumers for info in broker.queues()][:2] == [1, 1])
+    if cause == "has a new channel":
+        until(lambda: quiet._consumers)
+        lane = quiet.lane
+        inner.link.post(lane.channel.raw.close)
+        until(lambda: quiet.lane not in (None, lane))
+    broker.send([job("quiet")])
+    until(lambda: quiet.subscription > 0 and not quiet.lane.open)
+    monkeypatch.setattr(intake, "HOARD_LIMIT", 3600)  # as if every job were short
+    broker.send([job(queue) for queue in ("busy", "busier") for _ in range(100)])
+
+    for _ in range(150):
+        until(lambda: inner.arrived)
+        consumer.settle([(running, Done())])
+        (running,) = consumer.receive(1)
+        if running.message.queue == "quiet":
+            break
+
+    assert running.message.queue == "quiet"
