@@ -7,7 +7,7 @@ import shutil
 import sys
 import time
 from collections.abc import Generator, Iterable
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, TypeVar, get_args
 
@@ -26,7 +26,7 @@ from dibs.cli.arguments import (
     print_table,
     read_queue,
 )
-from dibs.cli.filters import resolve_task, warn_if_unknown
+from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown
 from dibs.cli.shown import read_span
 from dibs.errors import LedgerUnavailable, UnknownQueue, UsageError
 from dibs.text import visible
@@ -112,6 +112,15 @@ def _selection(options: argparse.Namespace) -> Selection:
     )
 
 
+@contextmanager
+def _open(options: argparse.Namespace) -> Generator[Dibs]:
+    """Open the app, and suggest the nearest queue if the named one does not exist."""
+    with open_app(options) as app:
+        named = [] if options.queue is None else [options.queue]
+        with suggesting_queues(app.broker, named, app.queue_names):
+            yield app
+
+
 def _resolve(app: Dibs, options: argparse.Namespace, queues: list[str], selection: Selection) -> Selection:
     """Expand a short task name, and warn about a task or reason that is unknown."""
     import msgspec  # noqa: PLC0415
@@ -172,7 +181,7 @@ def list_dead(options: argparse.Namespace) -> int:
     """Print dead letters as they come, or the summary of all queues."""
     if options.queue is None:
         return _summarize(options)
-    with open_app(options) as app:
+    with _open(options) as app:
         selection = _resolve(app, options, [options.queue], _selection(options))
         with closing(app.broker.each_dead(options.queue, selection, after=options.after)) as found:
             page = islice(found, options.limit or 50)
@@ -227,7 +236,7 @@ def show_dead(options: argparse.Namespace) -> int:
     """Print one dead letter with its error and its message as it came."""
     from dibs.selection import Selection  # noqa: PLC0415
 
-    with open_app(options) as app:
+    with _open(options) as app:
         wanted = Selection(ids=frozenset({options.id}))
         queues = _queues(app, options)
         for queue in queues:
@@ -263,7 +272,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             "Say which dead letters: by their ids, by --task, --reason, --older or --newer, or --all for every one"
             + (", but not both." if options.all else ".")
         )
-    with open_app(options) as app:
+    with _open(options) as app:
         act = app.broker.replay if verb == "replay" else app.broker.drop
         queues = _queues(app, options)
         selection = _resolve(app, options, queues, _selection(options))
