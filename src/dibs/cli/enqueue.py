@@ -94,18 +94,28 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
             items = read if isinstance(read, list | tuple) and read else [None]  # a set may have become shorter
             return list(map(restore, typed, cycle(items)))
         if isinstance(typed, dict):
-            named = read if isinstance(read, dict) else {}
+            named = {str(key): value for key, value in read.items()} if isinstance(read, dict) else {}
             return dict(zip(typed, map(restore, typed.values(), map(named.get, typed)), strict=True))
         return typed
 
     def fields(value: Any) -> Any:
-        return value.model_dump(by_alias=True) if hasattr(value, "model_dump") else str(value)
+        if not hasattr(value, "model_dump"):
+            return str(value)
+        if getattr(value, "__pydantic_root_model__", False):
+            return value.root
+        # Not `model_dump`: a pydantic model may write other names and types than it reads.
+        return {
+            key: getattr(value, name)
+            for name, field in type(value).model_fields.items()
+            for key in (name, *getattr(field.validation_alias, "choices", [field.validation_alias]))
+            if isinstance(key, str)
+        }
 
     try:
         plain_args, plain_kwargs = restore([args, kwargs], None)
         task.signature.encode(plain_args, plain_kwargs)  # names the parameter that does not fit
         decoded = task.signature.decode(json.dumps({"args": plain_args, "kwargs": plain_kwargs}).encode())
-        read = msgspec.to_builtins(decoded, builtin_types=(Decimal,), str_keys=True, enc_hook=fields)
+        read = msgspec.to_builtins(decoded, builtin_types=(Decimal,), enc_hook=fields)
         return restore([args, kwargs], read)
     except RecursionError:
         raise BadArguments("The arguments are nested too deeply.") from None
