@@ -170,7 +170,8 @@ def is_apart(message: Message) -> bool:
 
 def bodies(messages: Iterable[Message]) -> list[tuple[str, bytes]]:
     """Return the values for INSERT_BODY, of those that are too large for a row."""
-    return [(message.id, message.body) for message in messages if is_apart(message)]
+    # The length comes first, which saves a call for each small job.
+    return [(each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and is_apart(each)]
 
 
 def to_message(values: Sequence[Any], queue: str) -> Message:
