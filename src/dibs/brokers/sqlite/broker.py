@@ -14,7 +14,7 @@ from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
-from dibs.brokers.sqlite.deadlocks import is_held, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
@@ -96,6 +96,10 @@ class SqliteBroker:
             self._send_aside(Handover((), {self._prefix + queue.name for queue in queues}, 0))
             return
         opened = self._open()
+        if opened.store.lending.acquire(timeout=PATIENCE):
+            opened.store.lending.release()
+        else:  # the thread that has the connection may be waiting for this one
+            refuse_deadlock(opened.store.path)
         with opened.connection() as connection:
             with opened.store.read():
                 known = {name for name, _ in connection.execute(counts.NAMES)}
@@ -128,8 +132,8 @@ class SqliteBroker:
             JobExists: an id is taken; nothing was stored, and the transaction stands as it was.
         """
         handover, unwrapped = self._to_handover(messages), foreign.unwrap(connection)
-        if not unwrapped.in_transaction:
-            self._open()  # switches to WAL and migrates, which would wait for an open transaction
+        if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
+            self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
         elif not self._is_path_checked:
             self._check_path()
         foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)

@@ -61,17 +61,39 @@ def refuse_reentry(lock: threading.RLock) -> None:
 
 
 def refuse_deadlock(path: Path) -> None:
-    """Raise `Deadlock` if the calling thread has an open write transaction on the database at `path`."""
+    """Raise `Deadlock` if the calling thread holds a lock that blocks a write to the database at `path`."""
     for own in _own_connections.valuerefs():
         if (connection := own()) and connection.writer == threading.get_ident() and _is_writing(connection, path):
             raise Deadlock(_INTERRUPTED)
     kinds = set(_with_subclasses(sqlite3.Connection)) - {OwnConnection}
     for found in gc.get_referrers(*kinds):
-        if type(found) in kinds and _is_ours(found) and _is_writing(found, path):
+        if type(found) not in kinds or not _is_ours(found):
+            continue
+        if _is_writing(found, path):
             raise Deadlock(
                 f"{path} is locked by this thread's own open transaction. Nothing was stored. Commit first, or "
                 "store the job in that transaction with app.enqueue_in(connection, [task.prepare(...)])."
             )
+        if blocks_wal(found, path):
+            raise Deadlock(
+                f"dibs cannot switch {path} to WAL mode during this thread's own unfinished query or transaction. "
+                "Nothing was stored. Fetch all rows and commit first, or use app.enqueue_in()."
+            )
+
+
+def blocks_wal(connection: sqlite3.Connection, path: Path) -> bool:
+    """Tell whether `path` is not in WAL mode yet, and the connection holds a lock that prevents the switch.
+
+    Without a WAL, a checkpoint does nothing, but it is refused while its connection is reading.
+    """
+    try:
+        cursor = connection.cursor()
+        cursor.row_factory = None
+        if path.samefile(file_of(connection)) and cursor.execute("PRAGMA journal_mode").fetchall() != [("wal",)]:
+            cursor.execute("PRAGMA main.wal_checkpoint").fetchall()
+    except (sqlite3.Error, OSError) as error:
+        return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_LOCKED
+    return False
 
 
 def file_of(connection: sqlite3.Connection) -> str:

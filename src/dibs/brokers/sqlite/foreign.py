@@ -14,7 +14,7 @@ from typing import Any
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover, insert, outcome_of
 from dibs.brokers.sqlite.deadlocks import file_of
 from dibs.brokers.sqlite.errors import Busy, translated
-from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, has_tables, open_connection
+from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
 from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
 from dibs.ledger import tables
@@ -48,7 +48,7 @@ def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, 
         cursor.execute("PRAGMA wal_autocheckpoint = 0")
         has_begun = _begin(connection, cursor)
         try:
-            if not has_tables(cursor):
+            if not _lock_tables(cursor):
                 check_owner(cursor, path, may_share=may_share)
                 _create_tables(connection)
             check_known(cursor, path)
@@ -83,6 +83,20 @@ def _check_file(connection: sqlite3.Connection, path: Path) -> None:
             f"The connection is to {main or 'a database in memory'}, the app's jobs are in {path}. Use a "
             "connection to the same file, or enqueue without one."
         )
+
+
+def _lock_tables(cursor: sqlite3.Cursor) -> bool:
+    """Take the write lock; False: dibs' tables are missing.
+
+    This must come first: SQLite does not let a transaction wait for another writer once it has read.
+    """
+    try:
+        cursor.execute("UPDATE dibs_meta SET version = version WHERE 0")
+    except sqlite3.OperationalError as error:
+        if "no such table" in str(error):
+            return False
+        raise
+    return True
 
 
 def _create_tables(connection: sqlite3.Connection) -> None:

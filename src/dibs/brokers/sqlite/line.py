@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from dibs.brokers.sqlite.deadlocks import refuse_reentry
+from dibs.brokers.sqlite.deadlocks import PATIENCE, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.owner import open_file
 
@@ -52,17 +52,16 @@ class Line:
         finally:
             self.leave()
 
-    def enter(self, deadline: float) -> None:
+    def enter(self, deadline: float, database: Path | None = None) -> None:
         """Wait for this thread's turn, at the longest until `deadline` (monotonic), and keep it until `leave`.
 
         Raises:
             Busy: other threads of this process kept their turns until then.
+            Deadlock: they wait for the calling thread's own lock on `database`, if that is given.
         """
         refuse_reentry(self.mutex)
-        if not self.mutex.acquire(blocking=False) and not self.mutex.acquire(
-            timeout=max(0.0, deadline - time.monotonic())
-        ):
-            raise Busy
+        if not self.mutex.acquire(blocking=False):
+            self._wait_for_mutex(deadline, database)
         try:
             self._is_mine = self._step_in()
             if not self._is_mine:
@@ -93,6 +92,14 @@ class Line:
         """Leave for good."""
         with self.mutex:
             self.forget()
+
+    def _wait_for_mutex(self, deadline: float, database: Path | None) -> None:
+        if self.mutex.acquire(timeout=min(PATIENCE, max(0.0, deadline - time.monotonic()))):
+            return
+        if database is not None:
+            refuse_deadlock(database)
+        if not self.mutex.acquire(timeout=max(0.0, deadline - time.monotonic())):
+            raise Busy
 
     def _step_in(self) -> bool:
         """Take the turn if nobody else wants it."""

@@ -125,7 +125,7 @@ class Store:
         timeout = self._patience(connection)
         deadline = time.monotonic() + timeout
         try:  # one context manager for all of it: a hand-over of one job feels each
-            self.line.enter(deadline)
+            self.line.enter(deadline, self.path if connection in self._hasty else None)
             try:
                 try:
                     # Inside, as an interrupt that came while others had the lock is raised when it is had.
@@ -167,7 +167,7 @@ class Store:
         if connection.in_transaction:
             return None
         try:
-            self.line.enter(time.monotonic() + timeout)
+            self.line.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
             try:
                 self._check_files()
                 cursor = connection.execute(statement, values)
