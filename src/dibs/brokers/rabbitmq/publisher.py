@@ -296,16 +296,22 @@ class Publisher:
                 self._fail(flight, BrokerError(f"{text} This user may not make it (declare=False)."))
                 return
             self.topology.forget(flight.queues)
+            if self.topology.may_declare:
+                # A channel that missed a quorum queue's deletion gets no confirms from a new queue of that name.
+                self._replace_channel()
         else:
             flight.trouble = BrokerBusy(
                 f"{self.link.location} refused messages for now: a queue is full or has no leader."
             )
             # RabbitMQ 3.10 asks the node that led a quorum queue when the channel first published to it, dead or not.
-            loop = asyncio.get_running_loop()
-            if not self._is_stale and loop.time() - self._opened > self._stale_after:
-                self._is_stale = True
-                loop.call_later(_LAST_ANSWERS, self._give_up, self._channel)
+            if asyncio.get_running_loop().time() - self._opened > self._stale_after:
+                self._replace_channel()
         self._begin_to_mend(flight, flight.next_pause(_FIRST_PAUSE, _LONGEST_PAUSE))
+
+    def _replace_channel(self) -> None:
+        if not self._is_stale:
+            self._is_stale = True
+            asyncio.get_running_loop().call_later(_LAST_ANSWERS, self._give_up, self._channel)
 
     def _give_up(self, channel: Channel | None) -> None:
         """Replace a stale channel without its last answers: a queue without a leader gives none, and others wait."""
