@@ -175,8 +175,10 @@ def test_workers_answer_the_roll(rabbit_shell: Shell) -> None:
     assert shell.ok("workers", "--json").json() == []
 
     with Worker("-p", "1", directory=shell.directory / "log", env=shell.env, cwd=shell.directory) as worker:
-        until(lambda: shell.ok("workers", "--json").json() != [])
-        (told,) = shell.ok("workers", "--json").json()
+        worker.wait_ready()
+        answers = []
+        until(lambda: answers.extend(shell.ok("workers", "--json").json()) or answers)
+        (told,) = answers
 
         assert told["pid"] == worker.pid
         assert sorted(told["queues"]) == ["default", "fragile", "plain"]

@@ -9,7 +9,6 @@ import sqlite3
 import struct
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
@@ -37,6 +36,7 @@ from bench.scenarios import SCENARIOS
 from bench.system import Load, Store
 from bench.systems import SYSTEMS
 from bench.targets import Target, targets
+from tests.rabbit_node import Node
 from tests.waiting import until
 
 ROOT = Path(__file__).parent.parent.parent
@@ -509,11 +509,11 @@ def test_an_environment_is_made_once_for_the_same_requirements(
 
 def test_a_tree_is_killed_with_what_left_its_session(tmp_path: Path) -> None:
     # The second sleep has another session and, its parent gone, another parent: only its environment tells.
-    script = "sleep 600 & (setsid sleep 600 &) ; wait"
+    script = "sleep 600 & (setsid sleep 600 &) ; : > forked; wait"
     tree = Tree([["sh", "-c", script]], environment=dict(os.environ), directory=tmp_path, log=tmp_path / "log")
-    deadline = time.monotonic() + 20
-    while len(members := tree.members()) < 3 and time.monotonic() < deadline:
-        time.sleep(0.01)
+    until((tmp_path / "forked").exists)  # the subshell, a fourth process, has ended
+    members = set()
+    until(lambda: members.update(tree.members()) or len(members) >= 3)
     assert len(members) == 3
     assert tree.memory_bytes() > 0
     assert tree.cpu_seconds() > 0
@@ -619,8 +619,12 @@ def test_queues_of_all_depths_stand_side_by_side_and_are_full_before_one_is_aske
 
     monkeypatch.setattr(Rig, "produce", produce_noted)
     monkeypatch.setattr(rest, "wait", lambda _limit: steps.append("rest"))
+    monkeypatch.setattr("bench.servers.Node", lambda folder, **_: Node(folder))  # a smaller VM
+    size = replace(
+        QUICK, depths=(0, 100, 200), enqueue=10, drain=50, drain_limit=60.0, quiet=60.0, deep_fill_limit=60.0
+    )
 
-    runner = Runner([SYSTEMS["dibs-rabbitmq"]], [SCENARIOS["depth"]], QUICK, tmp_path)
+    runner = Runner([SYSTEMS["dibs-rabbitmq"]], [SCENARIOS["depth"]], size, tmp_path)
     found = runner.run()
 
     assert steps == ["bulk"] * 3 + ["rest"] + ["one"] * 3 + ["bulk"] * 3

@@ -111,13 +111,13 @@ def test_the_log_is_told_while_the_run_goes_on_and_its_last_lines_at_the_end(lin
 
 
 def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) -> None:
-    before = threading.active_count()
+    before = set(threading.enumerate())
     watch, _ = surround(line)
 
     assert watch.lines() == []
 
     assert line.sent == []
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLine) -> None:
@@ -183,7 +183,9 @@ def make(*names: str) -> tuple[Noting, FakeSupply, Child]:
     return Noting(cast("Supply", supply)), supply, cast("Child", FakeChild(*names))
 
 
-def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due() -> None:
+def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due(monkeypatch) -> None:
+    now = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: now)
     noting, supply, child = make("a", "b")
 
     noting.hear(child, 0, Note(Progress(1), None))

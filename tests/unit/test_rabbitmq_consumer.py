@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import select
 import struct
 import threading
 from collections.abc import Iterator
+from unittest import mock
 
 import pika
 import pytest
 from pika.channel import Channel as PikaChannel
 
-from dibs.broker import Broker, Consumer, Queue
+from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq import fields
 from dibs.brokers.rabbitmq.bell import Bell
@@ -20,8 +22,9 @@ from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.holds import Holds
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
+from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_nothing, until
+from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 
@@ -214,6 +217,7 @@ def test_a_message_that_kills_pikas_decoder_is_delivered(world: RabbitWorld) -> 
     table = b"\x04whenT" + struct.pack(">Q", 2**63)
     data = struct.pack(">H", 1 << 13) + struct.pack(">I", len(table)) + table
     with world.channel() as channel:
+        channel.confirm_delivery()
         channel.basic_publish("", world.stored("a"), b"poison", Raw(data))
 
     consumer = broker.consume(["a"], limit=1)
@@ -229,6 +233,7 @@ def test_a_message_without_any_property_is_delivered(world: RabbitWorld) -> None
     broker = world.open()
     broker.declare([Queue(name="a", type="classic")])
     with world.channel() as channel:
+        channel.confirm_delivery()
         channel.basic_publish("", world.stored("a"), b"Pune........")
 
     (delivery,) = receive(broker.consume(["a"], limit=1), 1)
@@ -244,6 +249,7 @@ def test_a_foreign_message_that_would_act_again_is_retried_and_buried_whole(worl
         expiration="100000", user_id="guest", headers={"CC": [world.stored("copies")], "mine": 1}
     )
     with world.channel() as channel:
+        channel.confirm_delivery()
         channel.basic_publish(world.stored("dibs"), world.stored("a"), b"x", properties)
     consumer = broker.consume(["a"], limit=1)
 
@@ -256,7 +262,7 @@ def test_a_foreign_message_that_would_act_again_is_retried_and_buried_whole(worl
     (letter,) = broker.dead("a", limit=1)
     assert letter.message.headers == delivery.message.headers == {"CC": [world.stored("copies")], "mine": 1}
     assert letter.message.properties == {"expiration": "100000", "user_id": "guest"}
-    assert len(receive(broker.consume(["copies"], limit=5), 5, within=0.5)) == 1
+    assert len(receive_exactly(broker.consume(["copies"], limit=5), 1)) == 1
 
 
 def test_a_queue_that_is_deleted_under_a_consumer_is_made_again(world: RabbitWorld) -> None:
@@ -300,13 +306,14 @@ def test_closing_waits_for_outcomes_that_are_on_their_way(world: RabbitWorld) ->
 
 
 def test_an_outcome_that_can_not_be_stored_leaves_the_job_in_its_queue(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open(handover_timeout=1.0)
+    broker = world.open()
     broker.send([job("a", b"first"), job("a", b"second")])
     consumer = broker.consume(["a"], limit=2)
     got = receive(consumer, 2)
 
     with rabbit_node.alarm():
         consumer.settle([(delivery, Dead("failed", "boom")) for delivery in got])
+        consumer._timeout = 1.0
         consumer.close()
         left = receive(broker.consume(["a"], limit=2), 2)
 
@@ -329,7 +336,7 @@ def test_channels_that_are_opened_anew_leave_none_behind(world: RabbitWorld) -> 
         until(lambda: intake._feeds["a"].lane not in {lane, None})  # noqa: B023 -- waited for
     receive_nothing(consumer)
 
-    assert len(connection._channels) <= before
+    until(lambda: len(connection._channels) <= before)
 
 
 def test_closing_hides_no_fault_of_what_it_waits_for(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -358,7 +365,7 @@ def test_a_closed_consumer_says_so(world: RabbitWorld) -> None:
 def test_all_comes_back_by_itself_when_the_server_is_killed(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
-    broker = world.open()
+    broker = world.open(handover_timeout=3 * PATIENCE)
     broker.send([job("a", str(number).encode()) for number in range(20)])
     consumer = broker.consume(["a"], limit=3)
     held = receive(consumer, 3)
@@ -368,7 +375,7 @@ def test_all_comes_back_by_itself_when_the_server_is_killed(
     sending.start()
     assert receive_nothing(consumer)
     rabbit_node.start()
-    sending.join(30)
+    sending.join(PATIENCE)
     consumer.settle([(delivery, Done()) for delivery in held])
 
     bodies = [delivery.message.body for delivery in held]
@@ -383,25 +390,20 @@ def test_all_comes_back_by_itself_when_the_server_is_killed(
     assert not [record for record in caplog.records if record.name.startswith("pika")]
 
 
-def test_a_handover_that_finds_no_server_in_time_says_that_nothing_is_stored(
-    world: RabbitWorld, rabbit_node: Node
-) -> None:
-    broker = world.open(handover_timeout=0.5)
-    broker.send([job("a", b"before")])
+def test_a_handover_that_finds_no_server_in_time_says_that_nothing_is_stored(world, rabbit_node):
+    with (
+        Proxy(rabbit_node.port) as proxy,
+        contextlib.closing(connect(proxy.url(), namespace=world.namespace)) as broker,
+    ):
+        broker.send([job("a", b"before")])
 
-    rabbit_node.kill()
-    with pytest.raises(DibsError, match=r"can't be reached|was lost"):
-        broker.send([job("a", b"never")])
-    rabbit_node.start()
-    until(lambda: _can_send(broker))
+        proxy.refuse()
+        proxy.cut()
+        until(lambda: broker._publisher().link.trouble is not None)
+        with mock.patch.object(broker, "_timeout", 0.5), pytest.raises(DibsError, match=r"can't be reached|was lost"):
+            broker.send([job("a", b"never")])
+        proxy.accept()
+        broker.send([job("a", b"after")])
 
-    bodies = {delivery.message.body for delivery in receive(broker.consume(["a"], limit=9), 9, within=1.0)}
-    assert bodies == {b"before", b"probe"}
-
-
-def _can_send(broker: Broker) -> bool:
-    try:
-        broker.send([job("a", b"probe")])
-    except DibsError:
-        return False
-    return True
+    got = receive_exactly(world.open().consume(["a"], limit=9), 2)
+    assert {delivery.message.body for delivery in got} == {b"before", b"after"}

@@ -17,7 +17,7 @@ from dibs.outcome import Dead
 from dibs.selection import EVERY, Selection
 from dibs.url import parse
 from tests.rabbit_node import Node
-from tests.waiting import receive, until
+from tests.waiting import PATIENCE, receive, receive_exactly, until
 from tests.worlds_rabbitmq import RabbitWorld
 from tests.worlds_sqlite import Process
 
@@ -76,7 +76,7 @@ def test_ten_thousand_are_listed_replayed_and_dropped_by_the_letter(world: Rabbi
 @pytest.mark.parametrize("count", [50, 2600, MANY - 1])
 def test_a_walker_that_is_killed_loses_nothing(world: RabbitWorld, count: int) -> None:
     broker = open_empty(world)
-    ids = lay(world, MANY)
+    ids = lay(world, min(MANY, 2 * count + 1000))
     script = (
         f"broker = connect({world.url!r}, namespace={world.namespace!r})\n"
         "letters = broker.each_dead('a')\n"
@@ -116,10 +116,12 @@ def test_one_that_is_killed_while_it_changes_loses_nothing(world: RabbitWorld, v
         assert walker.heard() == ""  # it is dead
 
     dead = seen(broker)
-    ready = [delivery.message.id for delivery in receive(broker.consume(["a"], limit=3000), 3000, within=1.0)]
     assert len(set(dead)) == len(dead)
     assert set(ids[1::2]) <= set(dead)
     if verb == "replay":
+        consumer = broker.consume(["a"], limit=3000)
+        got = receive(consumer, broker.queues()[0].ready)
+        ready = [delivery.message.id for delivery in got]
         assert set(ready) | set(dead) == set(ids)  # some may be both: P6
         assert ready
     assert broker.replay("a") == len(dead)
@@ -134,13 +136,13 @@ def test_two_who_look_at_once_both_see_all(world: RabbitWorld) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(30)
+        thread.join(PATIENCE)
 
     assert lists == [ids] * 3
 
 
 def test_who_waits_too_long_for_another_one_is_told(world: RabbitWorld) -> None:
-    broker, impatient = open_empty(world), world.open(handover_timeout=1.0)
+    broker, impatient = open_empty(world), world.open(handover_timeout=5.0)
     ids = lay(world, 3)
 
     letters = broker.each_dead("a")
@@ -224,6 +226,7 @@ def test_a_replay_restores_what_the_sender_had_set_and_nothing_of_the_history(wo
         message_id="one", expiration="100000", user_id="guest", headers={"CC": [world.stored("copies")], "mine": 1}
     )
     with world.channel() as channel:
+        channel.confirm_delivery()
         channel.basic_publish(world.stored("dibs"), world.stored("a"), b"x", properties)
     consumer = broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
@@ -244,7 +247,7 @@ def test_a_replay_restores_what_the_sender_had_set_and_nothing_of_the_history(wo
     assert again.message.headers == {"CC": [world.stored("copies")], "mine": 1}
     assert again.message.properties == {"expiration": "100000", "user_id": "guest"}
     assert (again.message.attempt, again.message.crashes, again.message.error) == (1, 0, None)
-    assert len(receive(broker.consume(["copies"], limit=5), 5, within=0.5)) == 1
+    assert len(receive_exactly(broker.consume(["copies"], limit=5), 1)) == 1
 
 
 def test_nothing_that_the_dead_lie_in_drops_any(world: RabbitWorld, rabbit_node: Node) -> None:

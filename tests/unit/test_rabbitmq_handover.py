@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -23,7 +24,7 @@ from dibs.brokers.rabbitmq.channel import Channel, Confirm
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.flight import flight_of
 from dibs.brokers.rabbitmq.publisher import Publisher
-from dibs.brokers.rabbitmq.topology import DELAY_STEP, Topology
+from dibs.brokers.rabbitmq.topology import Topology
 from dibs.errors import (
     AccessRefused,
     BadName,
@@ -42,7 +43,8 @@ from dibs.outcome import Dead, Done, RetryIn
 from dibs.url import parse
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.unit.test_rabbitmq_ledger import wait_for_confirms
+from tests.waiting import PATIENCE, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
 
 
@@ -52,6 +54,18 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
     world = RabbitWorld(rabbit_node)
     yield world
     world.close()
+
+
+@pytest.fixture
+def closed_port():
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield held.getsockname()[1]
+
+
+def short_timeout(broker, seconds):
+    """Shorten `handover_timeout` for a call that must time out, so that the other calls need not beat it."""
+    return mock.patch.object(broker, "_timeout", seconds)
 
 
 def declare_small(world: RabbitWorld) -> None:
@@ -91,7 +105,8 @@ def noted(method: Callable[..., Any], calls: list[object]) -> Callable[..., Any]
 def test_a_handover_that_is_never_answered_holds_up_no_other(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    broker = world.open(handover_timeout=2.0)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._LAST_ANSWERS", 3600.0)
+    broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._publisher()
@@ -100,7 +115,7 @@ def test_a_handover_that_is_never_answered_holds_up_no_other(
         patch.setattr(Publisher, "_on_confirm", lambda *_: None)  # as where a queue has no leader
         publisher.link.post(publisher._on_channel_closed, ConnectionError())
         until(lambda: publisher._channel not in {None, before})
-        with pytest.raises(HandoverUncertain):
+        with short_timeout(broker, 2.0), pytest.raises(HandoverUncertain):
             broker.send([job("a")])
 
     publisher._is_stale = True  # as when another queue is full
@@ -113,7 +128,7 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
 ) -> None:
     monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._LAST_ANSWERS", 0.5)
     declare_small(world)
-    broker = world.open(handover_timeout=5.0)
+    broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._publisher()
@@ -131,7 +146,7 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     publisher.link.post(publisher.submit, outcome, lambda: None)
     until(lambda: bool(publisher._awaited))
 
-    with pytest.raises((BrokerBusy, HandoverUncertain)):
+    with short_timeout(broker, 5.0), pytest.raises((BrokerBusy, HandoverUncertain)):
         for _ in range(10):
             broker.send([job("small")])
 
@@ -145,7 +160,7 @@ def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     for name, seconds in {"_STALE": 0.1, "_LONGEST_STALE": 0.2, "_LAST_ANSWERS": 0.05}.items():
         monkeypatch.setattr(f"dibs.brokers.rabbitmq.publisher.{name}", seconds)
     declare_small(world)
-    broker = world.open(handover_timeout=0.5)
+    broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._publisher()
@@ -165,7 +180,7 @@ def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     publisher.link.post(publisher.submit, outcome, lambda: None)
 
     def refuse() -> bool:
-        with contextlib.suppress(BrokerError):
+        with short_timeout(broker, 0.5), contextlib.suppress(BrokerError):
             broker.send([job("small")])
         return outcome.is_stored
 
@@ -177,14 +192,14 @@ def test_a_login_that_was_refused_is_tried_again_though_nobody_asks(
 ) -> None:
     monkeypatch.setattr(link, "_REFUSED_PAUSE", 0.1)
     with rabbit_node.user("late", configure=".*", write=".*", read=".*") as url:
-        rabbit_node.ctl("change_password", "late", "another")
+        rabbit_node._call_users("change_password", "late", "another")
         broker = connect(url, namespace="late")
         assert isinstance(broker, RabbitBroker)
         with contextlib.closing(broker):
             with pytest.raises(AccessRefused):
                 broker.queues()
 
-            rabbit_node.ctl("change_password", "late", "secret")
+            rabbit_node._call_users("change_password", "late", "secret")
 
             until(lambda: broker._publisher().link.trouble is None)
 
@@ -259,6 +274,7 @@ def test_a_classic_queue_is_declared_as_strangers_declare_it(world: RabbitWorld)
 
     with world.channel() as channel:
         channel.queue_declare(world.stored("task_queue"), durable=True)
+        channel.confirm_delivery()
         channel.basic_publish("", world.stored("task_queue"), b"Pune....")
 
     (delivery,) = receive(broker.consume(["task_queue"], limit=1), 1)
@@ -328,40 +344,45 @@ def test_a_refused_login_is_told_at_once(rabbit_node: Node, login: str) -> None:
 @pytest.mark.parametrize(
     ("place", "reason"),
     [
-        ("amqp://guest:secret@127.0.0.1:1/", "refused"),
+        ("amqp://guest:secret@127.0.0.1:{closed}/", "refused"),
         ("amqp://guest:secret@no-such-host.invalid/", "can't be reached"),
         ("amqps://guest:secret@127.0.0.1:{port}/", "does not answer with TLS"),
     ],
 )
-def test_an_unreachable_server_is_told_with_the_reason(rabbit_node: Node, place: str, reason: str) -> None:
-    broker = connect(place.format(port=rabbit_node.port), handover_timeout=0.5)
+def test_an_unreachable_server_is_told_with_the_reason(rabbit_node, closed_port, monkeypatch, place, reason):
+    if ".invalid" in place:
+        unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        monkeypatch.setattr(socket, "getaddrinfo", mock.Mock(side_effect=unknown))
+    url = place.format(port=rabbit_node.port, closed=closed_port)
 
-    with pytest.raises(BrokerUnavailable, match=reason) as caught:
-        broker.send([job("a")])
-    with pytest.raises(BrokerUnavailable, match=reason):
-        broker.send([job("a")])
+    with contextlib.closing(connect(url, handover_timeout=0.5)) as broker:
+        until(lambda: reason in str(broker._publisher().link.trouble))
+        with pytest.raises(BrokerUnavailable, match=reason) as caught:
+            broker.send([job("a")])
+        with pytest.raises(BrokerUnavailable, match=reason):
+            broker.send([job("a")])
 
     assert "secret" not in str(caught.value)
-    broker.close()
 
 
 def test_a_limit_of_connections_is_told_and_waited_for(world: RabbitWorld, rabbit_node: Node) -> None:
-    hurried, patient = world.open(handover_timeout=3.0), world.open(handover_timeout=PATIENCE)
+    hurried, patient = world.open(handover_timeout=0.5), world.open(handover_timeout=PATIENCE)
 
     with ThreadPoolExecutor(1, thread_name_prefix="sender") as pool:
-        rabbit_node.ctl("set_vhost_limits", "-p", "/", '{"max-connections": 0}')
+        rabbit_node.eval('ok = rabbit_vhost_limit:set(<<"/">>, [{<<"max-connections">>, 0}], <<"tests">>).')
         try:
             sending = pool.submit(patient.send, [job("a")])
+            until(lambda: "connection limit" in str(hurried._publisher().link.trouble))
             with pytest.raises(BrokerUnavailable, match=r"connection limit \(0\) is reached"):
                 hurried.send([job("a")])
             assert not sending.done()
         finally:
-            rabbit_node.ctl("clear_vhost_limits", "-p", "/")
+            rabbit_node.eval('ok = rabbit_vhost_limit:clear(<<"/">>, <<"tests">>).')
         sending.result()
 
 
-def test_any_host_that_answers_will_do(world: RabbitWorld, rabbit_node: Node) -> None:
-    url = f"amqp://guest:guest@127.0.0.1:1,127.0.0.1:{rabbit_node.port}/"
+def test_any_host_that_answers_will_do(world: RabbitWorld, rabbit_node: Node, closed_port: int) -> None:
+    url = f"amqp://guest:guest@127.0.0.1:{closed_port},127.0.0.1:{rabbit_node.port}/"
 
     for _ in range(4):  # the hosts are shuffled
         broker = connect(url, namespace=world.namespace)
@@ -414,9 +435,10 @@ def test_a_lower_limit_of_the_server_is_told_and_spares_the_others(world: Rabbit
 
 def test_a_full_queue_is_tried_again_until_there_is_room(world: RabbitWorld) -> None:
     declare_small(world)
-    impatient, patient = world.open(handover_timeout=1.5), world.open(handover_timeout=20.0)
+    impatient, patient = world.open(), world.open(handover_timeout=PATIENCE)
+    impatient.send([job("small")])
 
-    with pytest.raises((BrokerBusy, HandoverUncertain)):
+    with short_timeout(impatient, 1.5), pytest.raises((BrokerBusy, HandoverUncertain)):
         for _ in range(10):
             impatient.send([job("small")])
     consumer = impatient.consume(["small"], limit=10)
@@ -428,19 +450,21 @@ def test_a_full_queue_is_tried_again_until_there_is_room(world: RabbitWorld) -> 
         bodies.add(delivery.message.body)
         consumer.settle([(delivery, Done())])
 
-    waiting.join(10)
+    waiting.join(PATIENCE)
     assert not waiting.is_alive()
 
 
 def test_an_alarm_blocks_producers_and_not_consumers(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open(handover_timeout=1.0)
+    broker = world.open()
     broker.send([job("a", b"before")])
     consumer = broker.consume(["a"], limit=2)
+    wait_for_confirms(broker)  # a late ledger record would be blocked first
 
     with rabbit_node.alarm():
-        with pytest.raises(HandoverUncertain) as caught:
+        with short_timeout(broker, 1.0), pytest.raises(HandoverUncertain) as caught:
             broker.send([job("a", b"first", id="first")])  # only now does the server say that it is blocked
-        with pytest.raises(BrokerBusy, match="memory"):
+        until(lambda: broker._publisher()._alarm is not None)
+        with short_timeout(broker, 1.0), pytest.raises(BrokerBusy, match="memory"):
             broker.send([job("a", b"second")])
         (delivery,) = receive(consumer, 1)
         consumer.settle([(delivery, Done())])
@@ -457,6 +481,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a", b"before")])
     publisher = broker._publisher()
+    wait_for_confirms(broker)
 
     with rabbit_node.alarm():
         with interrupted_once(lambda: publisher._alarm is not None):
@@ -493,7 +518,7 @@ def interrupted_once(condition: Callable[[], bool]) -> Iterator[None]:
 def test_who_is_interrupted_while_handing_over_holds_up_no_other(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    broker = world.open(handover_timeout=10.0)
+    broker = world.open()
     assert isinstance(broker, RabbitBroker)
 
     def interrupt() -> None:
@@ -510,6 +535,7 @@ def test_who_is_interrupted_while_handing_over_holds_up_no_other(
 def test_closing_ends_a_handover_that_waits(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open(handover_timeout=60.0)
     broker.send([job("a")])
+    wait_for_confirms(broker)
     caught: list[BrokerError] = []
 
     def send() -> None:
@@ -525,7 +551,7 @@ def test_closing_ends_a_handover_that_waits(world: RabbitWorld, rabbit_node: Nod
         publisher = broker._publisher()
         until(lambda: bool(publisher._awaited))
         broker.close()
-        sending.join(10)
+        sending.join(PATIENCE)
 
     assert isinstance(caught[0], HandoverUncertain)
 
@@ -546,27 +572,35 @@ def test_a_delay_beyond_the_levels_is_refused(world: RabbitWorld) -> None:
         world.open().send([job("a", delay=800 * 86400.0)])
 
 
-def test_the_delay_level_that_was_made_last_is_an_empty_one(world: RabbitWorld) -> None:
+def test_the_delay_level_that_was_made_last_is_an_empty_one(
+    world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Killed within two seconds, the server comes back without what the queue had that it made last."""
     broker = world.open()
 
-    broker.send([job("a", delay=3 * DELAY_STEP)])
+    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 3)
+    broker.send([job("a", delay=60)])
     assert [world.exists(f"dibs.delay.{number:02}") for number in range(4)] == [True, True, True, False]
-    broker.send([job("a", delay=5 * DELAY_STEP)])
+    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 5)
+    broker.send([job("a", delay=60)])
     assert world.exists("dibs.delay.03")
 
 
-def test_a_delayed_job_whose_queue_is_gone_is_kept(world: RabbitWorld) -> None:
+def test_a_delayed_job_whose_queue_is_gone_is_kept(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 1)
     broker = world.open()
-    broker.send([job("eu.mail", b"kept", delay=3.0)])
+    broker.send([job("eu.mail", delay=3.0)])  # declares the queue and the delay levels
+    until(lambda: broker.queues()[0].ready == 1)
     with world.channel() as channel:
         channel.queue_delete(world.stored("eu.mail"))
+    broker.send([job("eu.mail", b"kept", delay=3.0)])
 
     until(lambda: bool(broker.dead("dibs", limit=1)))
 
     (letter,) = broker.dead("dibs", limit=5)
     until(lambda: ("dibs", 1) in [(queue.name, queue.dead) for queue in broker.queues()])
     assert (letter.message.body, letter.message.queue) == (b"kept", "eu.mail")
+    monkeypatch.undo()
     assert broker.replay("dibs") == 1
     (delivery,) = receive(broker.consume(["eu.mail"], limit=1), 1)
     assert delivery.message.body == b"kept"
@@ -621,28 +655,20 @@ def test_a_forked_child_has_a_connection_of_its_own(world: RabbitWorld) -> None:
     consumer.settle([(delivery, Done()) for delivery in got])
 
 
-def test_what_was_sent_and_never_answered_for_is_in_doubt(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open(handover_timeout=2.0)
-    broker.send([job("a")])
-    caught: list[BrokerError] = []
+def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
+    with (
+        Proxy(rabbit_node.port) as proxy,
+        contextlib.closing(connect(proxy.url(), namespace=world.namespace)) as broker,
+    ):
+        broker.send([job("a")])
 
-    def send() -> None:
-        try:
-            broker.send([job("a", id="one"), job("a", id="two")])
-        except BrokerError as error:
-            caught.append(error)
+        with proxy.silence(), short_timeout(broker, 5.0), ThreadPoolExecutor(1) as pool:
+            sending = pool.submit(broker.send, [job("a", id="one"), job("a", id="two")])
+            until(lambda: broker._publisher()._awaited or sending.done())
+            proxy.refuse()
+            proxy.cut()
+            error = sending.exception(PATIENCE)
 
-    rabbit_node.freeze()  # so that it takes the bytes and never answers
-    sending = threading.Thread(target=send, name="sender")
-    sending.start()
-    assert isinstance(broker, RabbitBroker)
-    publisher = broker._publisher()
-    until(lambda: bool(publisher._awaited))
-    rabbit_node.kill()
-    sending.join(20)
-    rabbit_node.start()
-
-    (error,) = caught
     assert isinstance(error, HandoverUncertain)
     assert error.ids == ("one", "two")
 
@@ -650,7 +676,7 @@ def test_what_was_sent_and_never_answered_for_is_in_doubt(world: RabbitWorld, ra
 def test_a_connection_that_is_cut_again_and_again_is_told_once(
     rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with Proxy(rabbit_node.port) as proxy:
+    with Proxy(rabbit_node.port) as proxy, mock.patch.object(link, "_STEADY", 3600.0):
         broker = connect(proxy.url(), namespace=new_id())
         broker.send([job("a")])
         for _ in range(5):
@@ -663,9 +689,11 @@ def test_a_connection_that_is_cut_again_and_again_is_told_once(
 
 
 def test_closing_takes_seconds_where_packets_vanish(rabbit_node: Node, caplog: pytest.LogCaptureFixture) -> None:
-    with Proxy(rabbit_node.port) as proxy:
+    others = set(threading.enumerate())
+    with Proxy(rabbit_node.port) as proxy, mock.patch.object(login, "_CONNECT_TIMEOUT", 3600.0):
         established = connect(proxy.url(), namespace=new_id())
         established.send([job("a")])
+        wait_for_confirms(established)
         with proxy.silence():
             connecting = connect(proxy.url(), handover_timeout=0.5)
             with pytest.raises(BrokerUnavailable):
@@ -674,7 +702,7 @@ def test_closing_takes_seconds_where_packets_vanish(rabbit_node: Node, caplog: p
             for broker in (established, connecting):
                 broker.close()
 
-            assert "dibs-rabbitmq-publisher" not in {thread.name for thread in threading.enumerate()}
+            assert "dibs-rabbitmq-publisher" not in {thread.name for thread in set(threading.enumerate()) - others}
     assert not caplog.records
 
 
@@ -686,8 +714,7 @@ def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
     consumer = broker.consume(["a"], limit=3)
     held = {delivery.message.id: delivery for delivery in receive(consumer, 2)}
 
-    rabbit_node.ctl("eval", "application:set_env(rabbit, max_message_size, 1000).")
-    try:
+    with rabbit_node.message_limit(1000):
         renewed = world.open()  # the limit is that of channels opened after it was set
         assert isinstance(renewed, RabbitBroker)
         assert isinstance(consumer, RabbitConsumer)
@@ -699,10 +726,8 @@ def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
         consumer.settle([(small, Dead("failed", "boom"))])
         until(lambda: len(broker.dead("a", limit=2)) == 1)
         consumer.close()  # does not wait for what is refused for good
-    finally:
-        rabbit_node.ctl("eval", "application:set_env(rabbit, max_message_size, 134217728).")
 
-    (large,) = receive(broker.consume(["a"], limit=2), 2, within=1.0)
+    (large,) = receive_exactly(broker.consume(["a"], limit=2), 1)
     assert large.message.id == "large"
     assert caplog.text.count("can't be stored") < 4
 
@@ -717,14 +742,14 @@ def test_a_dead_letter_without_a_place_holds_up_no_other_outcome(
         held = {delivery.message.id: delivery for delivery in receive(consumer, 2)}
         with world.channel() as channel:
             channel.queue_delete(world.stored("a.dead"))
-        rabbit_node.ctl("set_permissions", "worker", r"^(?!.*\.a\.dead$)", ".*", ".*")
+        rabbit_node._call_users("set_permissions", "worker", "/", r"^(?!.*\.a\.dead$)", ".*", ".*")
 
         consumer.settle([(held["dead"], Dead("failed", "boom"))])
         until(lambda: "can't be stored" in caplog.text)
         consumer.settle([(held["retried"], RetryIn(0.0, held["retried"].message))])
         (retried,) = receive(consumer, 1)
         consumer.settle([(retried, Done())])
-        rabbit_node.ctl("set_permissions", "worker", ".*", ".*", ".*")
+        rabbit_node._call_users("set_permissions", "worker", "/", ".*", ".*", ".*")
         until(lambda: [queue.dead for queue in broker.queues()] == [1])
         broker.close()
 
@@ -758,13 +783,15 @@ def test_who_gives_up_connecting_as_it_succeeds_leaves_no_connection_open(
     asyncio.run(give_up())
 
 
-def test_under_gevent_who_needs_a_second_loop_is_told_to_use_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_under_gevent_who_needs_a_second_loop_is_told_to_use_threads(
+    monkeypatch: pytest.MonkeyPatch, closed_port: int
+) -> None:
     patched = SimpleNamespace(is_module_patched=lambda name: name == "threading")
     monkeypatch.setitem(sys.modules, "gevent.monkey", patched)
-    broker = connect("amqp://127.0.0.1:1/", handover_timeout=0.1)
+    broker = connect(f"amqp://127.0.0.1:{closed_port}/", handover_timeout=0.1)
 
     async def ask() -> None:
         broker.ledger.job("1")  # where a loop runs, as all do there once something was handed over
 
-    with pytest.raises(UsageError, match="gthread"):
+    with contextlib.closing(broker), pytest.raises(UsageError, match="gthread"):
         asyncio.run(ask())

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import select
+import threading
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from unittest import mock
 
 import msgspec
 import pika
 import pytest
 
 from dibs.broker import Consumer, Queue
-from dibs.brokers.rabbitmq import RabbitBroker
+from dibs.brokers import connect
+from dibs.brokers.rabbitmq import RabbitBroker, feed
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.hold import Hold
 from dibs.brokers.rabbitmq.returns import Returns
@@ -19,8 +24,10 @@ from dibs.errors import ReceiptLost
 from dibs.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from dibs.worker.crashes import put_off
+from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import is_idle_while_full, job, receive, receive_nothing, until
+from tests.unit.test_rabbitmq_ledger import wait_for_confirms
+from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 
@@ -39,7 +46,7 @@ def by_channel(consumer: Consumer, node: Node) -> None:
 
 def by_connection(consumer: Consumer, node: Node) -> None:
     """Have the server close all connections, as an operator does."""
-    node.ctl("close_all_connections", "by a test")
+    node.eval('rabbit_networking:close_all_connections("by a test").')
 
 
 def by_server(consumer: Consumer, node: Node) -> None:
@@ -47,12 +54,24 @@ def by_server(consumer: Consumer, node: Node) -> None:
 
     Not by a kill: of a queue that was made a moment before, RabbitMQ 3.10.8 elects no leader any more after that.
     """
-    node.stop()
+    node.eval("ok = rabbit:stop().")
 
 
-def by_kill(consumer: Consumer, node: Node) -> None:
-    """Kill the server. Whoever calls this starts it again."""
-    node.kill()
+@contextlib.contextmanager
+def retries_suspended():
+    """Keep consumers that lose their channel from opening a new one until the block ends."""
+    is_over = threading.Event()
+
+    async def sleep(seconds):
+        await asyncio.sleep(seconds)
+        while not is_over.is_set():
+            await asyncio.sleep(0.01)
+
+    with mock.patch.object(feed, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep})):
+        try:
+            yield
+        finally:
+            is_over.set()
 
 
 #: How a consumer can lose what it holds.
@@ -111,16 +130,19 @@ def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
     consumer = broker.consume(["a"], limit=3)
     by_name = {delivery.message.body: delivery for delivery in receive(consumer, 3)}
     retry = msgspec.structs.replace(by_name[b"retry"].message, attempt=2)
-    lose(consumer, how, rabbit_node)
+    try:
+        lose(consumer, how, rabbit_node)
 
-    consumer.settle(
-        [
-            (by_name[b"done"], Done()),
-            (by_name[b"dead"], Dead("failed", "boom")),
-            (by_name[b"retry"], RetryIn(0.0, retry)),
-        ]
-    )
-    rabbit_node.start()
+        consumer.settle(
+            [
+                (by_name[b"done"], Done()),
+                (by_name[b"dead"], Dead("failed", "boom")),
+                (by_name[b"retry"], RetryIn(0.0, retry)),
+            ]
+        )
+    finally:
+        if how is by_server:
+            rabbit_node.restart()
 
     (again,) = receive(consumer, 1)
     assert (again.message.body, again.message.attempt) == (b"retry", 2)
@@ -132,23 +154,25 @@ def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
     assert [letter.message.body for letter in broker.dead("a", limit=9)] == [b"dead"]
 
 
-def test_an_acknowledgement_that_never_arrived_is_made_good(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open()
-    broker.send([job("a", str(number).encode()) for number in range(5)])
-    consumer = broker.consume(["a"], limit=5)
-    got = receive(consumer, 5)
+def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node):
+    world.open().send([job("a", str(number).encode()) for number in range(5)])
+    with (
+        Proxy(rabbit_node.port) as proxy,
+        contextlib.closing(connect(proxy.url(), namespace=world.namespace)) as broker,
+    ):
+        consumer = broker.consume(["a"], limit=5)
+        got = receive(consumer, 5)
+        expected = consumer._intake.holds.expected._others
 
-    rabbit_node.freeze()
-    consumer.settle([(delivery, Done()) for delivery in got])
-    until(lambda: holds(consumer) == 0)  # the acknowledgements are on their way to a server that is dead
-    lose(consumer, by_kill, rabbit_node)
-    assert isinstance(consumer, RabbitConsumer)
-    expected = consumer._intake.holds.expected._others
-    assert len(expected) == 5
-    rabbit_node.start()
+        with proxy.silence():
+            consumer.settle([(delivery, Done()) for delivery in got])
+            until(lambda: holds(consumer) == 0)  # the acknowledgements are sent
+            proxy.refuse()
+            proxy.cut()
+            until(lambda: len(expected) == 5)
+        proxy.accept()
 
-    tend_until(consumer, lambda: not expected)  # all of them have come again, and none was handed out
-    consumer.close()
+        tend_until(consumer, lambda: not expected)  # all of them have come again, and none was handed out
     assert has_none_left(world)
 
 
@@ -159,10 +183,11 @@ def test_the_owner_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -
     (held,) = receive(consumer, 1)
     consumer.receive(0)
 
-    break_channel(consumer)
+    with retries_suspended():
+        break_channel(consumer)
 
-    assert select.select([consumer], [], [], 10)[0]
-    assert consumer.lost() == (held,)
+        assert select.select([consumer], [], [], PATIENCE)[0]
+        assert wait_readable_until(consumer, lambda: consumer.lost() == (held,))
     assert wait_readable_until(consumer, lambda: consumer.lost() == ())
     consumer.settle([(held, Done())])
 
@@ -177,8 +202,9 @@ def test_what_comes_back_to_another_one_is_run_there_and_the_losers_outcome_harm
     winner = world.open().consume(["a"], limit=1)
     winner.receive(1)
 
-    lose(loser, by_channel, rabbit_node)
-    (held,) = receive(winner, 1)
+    with retries_suspended():
+        lose(loser, by_channel, rabbit_node)
+        (held,) = receive(winner, 1)
     loser.settle([(lost, Dead("failed", "late"))])
     assert loser.lost() == ()
     winner.settle([(held, Done())])
@@ -220,8 +246,9 @@ def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
     broker.send([msgspec.structs.replace(original, body=b"twin", **change)])
     receive(other, 1)
     thief.receive(1)
-    lose(consumer, by_channel, rabbit_node)
-    receive(thief, 1)
+    with retries_suspended():
+        lose(consumer, by_channel, rabbit_node)
+        receive(thief, 1)
     other.close()  # what it gives back is flagged as redelivered, and has the id of what is lost
 
     (again,) = receive(consumer, 1)
@@ -255,6 +282,7 @@ def test_a_strangers_message_is_not_recognised_and_runs_again(world: RabbitWorld
     broker.declare([Queue(name="a", type="classic")])
     with world.channel() as channel:
         properties = pika.BasicProperties(message_id="1")
+        channel.confirm_delivery()
         channel.basic_publish("", world.stored("a"), b"x", properties)
     consumer = broker.consume(["a"], limit=2)
     (held,) = receive(consumer, 1)
@@ -302,7 +330,7 @@ def test_outcomes_on_their_way_when_the_channel_is_lost_are_recorded_once(
         assert receive_nothing(consumer, within=2.0)
         assert {letter.message.id for letter in broker.dead("a", limit=99)} == {each.id for each in jobs}
     else:
-        again = receive(consumer, 60, limit=60, within=3.0)
+        again = receive(consumer, 50) + receive(consumer, 10, within=2.0)
         assert sorted(delivery.message.id for delivery in again) == sorted(each.id for each in jobs)
         assert {delivery.message.attempt for delivery in again} == {2 if outcome == "retry" else 1}
         consumer.settle([(delivery, Done()) for delivery in again])
@@ -327,14 +355,15 @@ def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world: Rabb
     consumer = broker.consume(["a"], limit=2)
     first, second = receive(consumer, 2)
     assert isinstance(broker, RabbitBroker)
+    wait_for_confirms(broker)
 
-    with rabbit_node.alarm():
+    with rabbit_node.alarm(), retries_suspended():
         consumer.settle([(first, retried(first))])  # is sent, and with it the server says that it takes nothing
         until(lambda: broker._publisher()._alarm is not None)
         consumer.settle([(second, retried(second))])
         lose(consumer, by_channel, rabbit_node)
         elsewhere = receive(world.open().consume(["a"], limit=2), 2)
-    again = receive(consumer, 3, within=2.0)
+    again = receive(consumer, 1) + receive(consumer, 2, within=2.0)
 
     assert sorted(delivery.message.body for delivery in elsewhere) == [b"first", b"second"]
     assert [(delivery.message.body, delivery.message.attempt) for delivery in again] == [(b"first", 2)]
@@ -459,7 +488,7 @@ def wait_readable_until(consumer: Consumer, condition: Callable[[], bool]) -> bo
     """Wait on the descriptor alone until a condition holds, as a supervisor does."""
     with contextlib.suppress(TimeoutError):
         while not condition():
-            if not select.select([consumer], [], [], 10)[0]:
+            if not select.select([consumer], [], [], PATIENCE)[0]:
                 return False
             consumer.receive(0)
     return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
+import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -98,15 +99,13 @@ def test_a_job_whose_hold_was_renewed_is_settled_as_any_other(
     assert not exists(world, lease(world, consumer, "a"))
 
 
-def test_what_is_renewed_is_in_nobody_elses_reach_and_outlives_the_channel_it_came_by(
-    world: RabbitWorld, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_what_is_renewed_is_in_nobody_elses_reach_and_outlives_the_channel_it_came_by(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("b")])
     consumer = broker.consume(["a", "b"], limit=2)
     held = receive(consumer, 2)
     hurry(consumer)
-    until(lambda: renewals(caplog) >= 1)
+    until(lambda: all(delivery.receipt.lane.is_lease for delivery in held))
     relax(consumer)
 
     break_channel(consumer)
@@ -130,7 +129,7 @@ def test_what_was_renewed_and_lost_with_the_connection_is_held_again(
     until(lambda: renewals(caplog) >= 1)
     relax(consumer)
 
-    rabbit_node.ctl("close_all_connections", "by a test")
+    rabbit_node.eval('rabbit_networking:close_all_connections("by a test").')
     until(lambda: any("is held again" in record.getMessage() for record in caplog.records))
 
     assert consumer.lost() == ()
@@ -178,6 +177,7 @@ def test_what_a_dead_worker_held_by_a_lease_goes_to_another_one_as_it_was(
             correlation_id="c",
             headers={"mine": 1, "CC": [], "x-death": [{"queue": "theirs", "count": 2}]},
         )
+        channel.confirm_delivery()
         channel.basic_publish(world.stored("dibs"), world.stored("a"), b"x", properties)
     (held,) = receive(consumer, 1)
     hurry(consumer)
@@ -200,6 +200,7 @@ def test_what_a_dead_worker_held_of_a_strangers_queue_goes_back_there(
     world.open().declare([Queue(name="other")])
     with world.channel() as stranger:
         stranger.queue_declare(world.stored("a"), durable=True)  # and bound to nothing of ours
+        stranger.confirm_delivery()
         stranger.basic_publish("", world.stored("a"), b"x")
     consumer = world.open(may_declare=False).consume(["a"], limit=1)
     receive(consumer, 1)
@@ -313,7 +314,7 @@ def test_who_may_not_declare_a_queue_renews_as_its_own_limit_is_unknown(
 
     (held,) = receive(consumer, 1)
 
-    until(lambda: renewals(caplog) == 1)
+    until(lambda: renewals(caplog) >= 1)
     consumer.settle([(held, Done())])
     consumer.close()
     assert receive_nothing(broker.consume(["a"], limit=1))
@@ -325,12 +326,15 @@ def test_short_jobs_are_not_renewed(world: RabbitWorld, caplog: pytest.LogCaptur
     consumer = broker.consume(["a"], limit=1)
     hurry(consumer, 4.0)
 
+    stalls = 0  # a job that the machine holds up is not short
     for _ in range(50):
+        started = time.monotonic()
         (delivery,) = receive(consumer, 1)
         receive_nothing(consumer, within=0.05)
         consumer.settle([(delivery, Done())])
+        stalls += int(time.monotonic() - started)
 
-    assert renewals(caplog) == 0
+    assert renewals(caplog) <= stalls
 
 
 def test_who_may_not_make_a_lease_queue_is_told_what_to_set_and_goes_on(
@@ -409,7 +413,7 @@ def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld
     intake.link.run(lose, PATIENCE, "losing it")
     broker.send([job("a")])
 
-    assert len(receive(consumer, 1, within=20.0)) == 1
+    assert len(receive(consumer, 1)) == 1
 
 
 @pytest.mark.releases

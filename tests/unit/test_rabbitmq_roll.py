@@ -57,8 +57,9 @@ def never_quiet(patch: pytest.MonkeyPatch) -> None:
 
 def patient(patch: pytest.MonkeyPatch) -> None:
     """Have who asks wait for longer until it is quiet: this machine may have much to do."""
-    patch.setattr(replies, "_QUIET", 0.5)
-    patch.setattr(replies, "_LONGEST_CALL", 2.0)
+    patch.setattr(replies, "_QUIET", 2.0)
+    patch.setattr(replies, "_LONGEST_CALL", 4.0)
+    patch.setattr(replies, "_CALL_TIMEOUT", _LONG)
 
 
 def present(world: RabbitWorld) -> int:
@@ -221,6 +222,7 @@ def test_during_an_alarm_nobody_is_waited_for_and_all_else_is_told(world: Rabbit
     worker, broker = world.open(), world.open()
     worker.consume(["a"], limit=1).show(snapshot("host:1"))
     broker.send([job("a")])
+    until(lambda: broker.ledger.jobs(JobSelection(), limit=10).jobs)
     until(lambda: named(broker) == ["host:1"])
 
     with rabbit_node.alarm():
@@ -230,5 +232,10 @@ def test_during_an_alarm_nobody_is_waited_for_and_all_else_is_told(world: Rabbit
 
     assert [found.queue for found in page.jobs] == ["a"]
     assert page.no_workers is not None
-    until(lambda: named(broker) == ["host:1"])
+
+    def is_answered():
+        with contextlib.suppress(BrokerBusy):  # the end of the alarm has not reached the client yet
+            return named(broker) == ["host:1"]
+
+    until(is_answered)
     assert broker.ledger.jobs(JobSelection(), limit=10).no_workers is None

@@ -67,7 +67,7 @@ def test_queues_are_counted_while_the_control_stream_is_silent(world, monkeypatc
     world.open().declare([Queue(name="a")])
     monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.control.end_of", lambda *_: asyncio.Event().wait())
 
-    assert [info.name for info in world.open(handover_timeout=4.0).queues(["a"])] == ["a"]
+    assert [info.name for info in world.open(handover_timeout=10.0).queues(["a"])] == ["a"]
 
 
 def test_a_worker_login_counts_its_queues_without_a_permission_on_their_dead_letters(world, rabbit_node):

@@ -282,7 +282,7 @@ b.send([message])
 future = b.ledger.watch(message.id, is_ours=True)
 consumer = b.consume(["a"], limit=2)
 consumer.settle([(each, Done(b"1", run=a_run())) for each in receive(consumer, 2)])
-say(future.result(20).result)
+say(future.result({PATIENCE}).result)
 os._exit(0)
 """
     with Process(world.url, script) as process:

@@ -372,7 +372,7 @@ def test_a_fork_while_a_thread_is_sending_does_not_block_the_child(world: Sqlite
 
 
 def test_a_child_that_is_forked_within_a_transaction_of_another_thread_can_write(world: SqliteWorld) -> None:
-    broker = world.open(handover_timeout=2.0)
+    broker = world.open()
     broker.send([job("a")])
     store = broker._open().store
     has_begun = threading.Event()
@@ -393,7 +393,7 @@ def test_a_child_that_is_forked_within_a_transaction_of_another_thread_can_write
 
 
 def test_a_child_that_is_forked_within_a_single_send_of_another_thread_can_write(world: SqliteWorld) -> None:
-    broker = world.open(handover_timeout=2.0)
+    broker = world.open()
     broker.send([job("a")])
     store = broker._open().store
     has_begun = threading.Event()

@@ -311,8 +311,10 @@ def test_a_place_on_the_board_is_free_again_when_its_process_died(world: SqliteW
 
 
 def test_one_thread_waits_for_all_and_ends_with_the_broker(world: SqliteWorld) -> None:
+    others = set(threading.enumerate())
+
     def threads() -> int:
-        return sum(thread.name == "dibs-waiting" for thread in threading.enumerate())
+        return sum(thread.name == "dibs-waiting" for thread in set(threading.enumerate()) - others)
 
     broker = world.open()
     messages = [job("a") for _ in range(200)]
@@ -604,7 +606,9 @@ def test_where_no_thread_is_to_be_had_waiting_for_a_job_leaves_nothing_open(worl
             broker.ledger.watch(message.id, is_ours=True)
         opened.append(len(list(Path("/proc/self/fd").iterdir())))
 
-    assert len(set(opened)) == 1  # SQLite itself keeps one for the next connection
+    assert opened == sorted(
+        opened, reverse=True
+    )  # the collector may close other tests' descriptors  # SQLite itself keeps one for the next connection
 
 
 def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(

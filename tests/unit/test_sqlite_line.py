@@ -62,15 +62,15 @@ def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
     one, other = lines
     monkeypatch.setattr(line, "_PATIENCE", 0.01)
     other._patience = 0.01
-    before = threading.active_count()
+    before = set(threading.enumerate())
 
     with one.turn(soon()):
         for _ in range(5):
             with other.turn(soon()):
                 pass
 
-        assert threading.active_count() == before + 1
-    until(lambda: threading.active_count() == before)
+        assert len(set(threading.enumerate()) - before) == 1
+    until(lambda: set(threading.enumerate()) <= before)
 
 
 def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[Line, Line]) -> None:
