@@ -12,7 +12,7 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, HandoverUnce
 from tests.waiting import until
 
 #: Jobs that are handed over at once, and the pause after that, in seconds.
-_BATCH, _PAUSE = 5, 0.02
+_BATCH, _PAUSE = 5, 0.05
 _TASKS = "tests.crash.tasks"
 
 

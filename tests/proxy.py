@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Literal, TypeVar
 
 from tests.rabbit_node import _free_port
+from tests.waiting import PATIENCE
 
 _T = TypeVar("_T")
 
@@ -21,6 +22,15 @@ _AT_ONCE = struct.pack("ii", 1, 0)
 
 Direction = Literal["to the server", "to the client"]
 _BOTH: tuple[Direction, ...] = ("to the server", "to the client")
+
+
+async def stop_accepting(server: asyncio.Server) -> None:
+    """Close a server. `close` alone leaks a socket that was accepted and has no transport yet."""
+    for listener in server.sockets:
+        server.get_loop().remove_reader(listener.fileno())
+    for _ in range(3):  # one turn of the loop each for the transport, its protocol and its handler
+        await asyncio.sleep(0)
+    server.close()
 
 
 class Proxy:
@@ -82,7 +92,7 @@ class Proxy:
         """Accept no more connections: clients are refused. Those that are there go on."""
         server, self._server = self._server, None
         if server is not None:
-            self._on_thread(server.close)
+            asyncio.run_coroutine_threadsafe(stop_accepting(server), self._loop).result(PATIENCE)
 
     def accept(self) -> None:
         """Accept connections again, on the same port."""
@@ -90,15 +100,14 @@ class Proxy:
         async def serve() -> asyncio.Server:
             return await asyncio.start_server(self._pass_on, "127.0.0.1", self.port)
 
-        self._server = asyncio.run_coroutine_threadsafe(serve(), self._loop).result(5)
+        self._server = asyncio.run_coroutine_threadsafe(serve(), self._loop).result(PATIENCE)
 
     def close(self) -> None:
         """End all of it."""
         self.refuse()
-        self._on_thread(lambda: self._cut("reset"))
-        asyncio.run_coroutine_threadsafe(self._end_pumps(), self._loop).result(5)
+        asyncio.run_coroutine_threadsafe(self._end_pumps(), self._loop).result(PATIENCE)
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(5)
+        self._thread.join(PATIENCE)
         self._loop.close()
 
     def __enter__(self) -> Proxy:
@@ -113,7 +122,7 @@ class Proxy:
         async def run() -> _T:
             return function()
 
-        return asyncio.run_coroutine_threadsafe(run(), self._loop).result(5)
+        return asyncio.run_coroutine_threadsafe(run(), self._loop).result(PATIENCE)
 
     def _open_gates(self) -> None:
         for gate in self._gates.values():
@@ -184,7 +193,10 @@ class Proxy:
                 writer.transport.abort()
 
     async def _end_pumps(self) -> None:
-        for pump in self._pumps:
-            pump.cancel()
-        await asyncio.gather(*self._pumps, return_exceptions=True)
-        await asyncio.sleep(0)  # for the handlers that wait for them
+        # A handler that is still connecting starts its pumps later.
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            self._cut("reset")
+            for pump in self._pumps:
+                pump.cancel()
+            await asyncio.wait(tasks, timeout=0.05)
+        await asyncio.sleep(0)  # transports close their sockets in the next turn

@@ -6,8 +6,9 @@ import pytest
 
 from dibs.broker import Broker, Queue, QueueInfo
 from dibs.errors import UsageError
+from dibs.message import new_id
 from dibs.outcome import Dead
-from tests.waiting import job, receive, until
+from tests.waiting import job, receive, receive_exactly, until
 from tests.worlds import World
 
 
@@ -53,7 +54,7 @@ def test_purging_the_ready_leaves_what_is_running(world: World) -> None:
     assert broker.purge("a", state="ready") == 4
 
     consumer.close()
-    (back,) = receive(world.open().consume(["a"], limit=5), 5, within=1.0)
+    (back,) = receive_exactly(world.open().consume(["a"], limit=5), 1)
     assert back.message.id == held.message.id
 
 
@@ -71,13 +72,13 @@ def test_purging_the_delayed_where_the_broker_can(world: World) -> None:
 def test_a_namespace_keeps_its_names_apart(world: World) -> None:
     if not world.open().capabilities.is_shared:
         return
-    left, right = world.open(namespace=f"l{world.name}"), world.open(namespace=f"r{world.name}")
+    left, right = world.open(namespace=f"l{new_id()[-12:]}"), world.open(namespace=f"r{new_id()[-12:]}")
 
     left.send([job("a", b"left")])
     right.send([job("a", b"right")])
 
-    (from_left,) = receive(left.consume(["a"], limit=2), 2, within=0.5)
-    (from_right,) = receive(right.consume(["a"], limit=2), 2, within=0.5)
+    (from_left,) = receive_exactly(left.consume(["a"], limit=2), 1)
+    (from_right,) = receive_exactly(right.consume(["a"], limit=2), 1)
     assert (from_left.message.body, from_right.message.body) == (b"left", b"right")
     assert [queue.name for queue in left.queues()] == ["a"]
 

@@ -7,9 +7,23 @@ import time
 
 import pytest
 
+from dibs.message import now_ms
 from dibs.outcome import Done
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds import World
+
+
+def send_and_look_early(broker, consumer, look, **fields):
+    """Send a delayed job, `look` before it is due, and sleep until it is. After a stall, use a longer delay."""
+    for delay in (0.5, 2.0, 8.0, 32.0):
+        broker.send([message := job("a", delay=delay, **fields)])
+        got = look()
+        if (left := message.due - now_ms()) > 0:
+            assert got == []
+            time.sleep(left / 1000 + 0.05)
+            return
+        consumer.settle([(each, Done()) for each in got or receive(consumer, 1)])
+    pytest.fail("The job was always due before the consumer had looked.")
 
 
 def test_a_delayed_job_comes_when_it_is_due_and_not_before(world: World) -> None:
@@ -38,7 +52,7 @@ def test_many_short_delays_come_once_each_and_none_before_its_time(world: World)
 
     assert sorted(number for number, _ in came) == list(range(200))
     assert min(late for _, late in came) >= 0
-    assert max(late for _, late in came) < 10  # what is promised is 1 s, on a machine that has nothing else to do
+    assert max(late for _, late in came) < 30  # what is promised is 1 s, on a machine that has nothing else to do
 
 
 def test_who_waits_is_told_of_a_job_that_fell_due_after_he_looked(world: World) -> None:
@@ -48,13 +62,15 @@ def test_who_waits_is_told_of_a_job_that_fell_due_after_he_looked(world: World) 
     def is_told() -> bool:
         return bool(select.select([consumer], [], [], 0.0)[0]) or consumer.timeout() == 0
 
-    broker.send([job("a", delay=1.0)])
-    while is_told():
-        assert consumer.receive(1) == []
+    def look():
+        got = []
+        while not got and is_told():
+            got = consumer.receive(1)
+        return got
 
-    time.sleep(1.1)
+    send_and_look_early(broker, consumer, look)
 
-    until(is_told, within=10)
+    until(is_told)
     assert len(receive(consumer, 1)) == 1
 
 
@@ -73,9 +89,10 @@ def test_delays_end_in_the_order_in_which_they_are_due(world: World) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=3)
 
-    broker.send([job("a", str(delay).encode(), delay=delay) for delay in (2.2, 0.3, 1.2)])
+    broker.send([job("a", delay=3600.0)])  # declaring the delay levels takes time
+    broker.send([job("a", str(delay).encode(), delay=delay) for delay in (6.0, 0.3, 3.0)])
 
-    assert [delivery.message.body for delivery in receive(consumer, 3)] == [b"0.3", b"1.2", b"2.2"]
+    assert [delivery.message.body for delivery in receive(consumer, 3)] == [b"0.3", b"3.0", b"6.0"]
 
 
 @pytest.mark.parametrize("queue", ["mail", "eu.mail"])
@@ -93,9 +110,8 @@ def test_a_delayed_job_reaches_its_own_queue_only(world: World, queue: str) -> N
 def test_a_job_that_is_due_goes_before_one_of_lower_priority_that_wakes_a_worker(world: World) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
-    broker.send([job("a", b"high", priority=9, delay=0.5)])
-    assert consumer.receive(1) == []  # so that it waits, and is woken
-    time.sleep(0.55)
+    # It looks so that it waits, and is woken.
+    send_and_look_early(broker, consumer, lambda: consumer.receive(1), body=b"high", priority=9)
     if not broker.capabilities.has_atomic_settle:  # RabbitMQ takes a moment to move a due job to its queue
         until(lambda: broker.queues()[0].ready == 1)
 

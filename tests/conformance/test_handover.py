@@ -8,7 +8,7 @@ import pytest
 
 from dibs.errors import JobExists
 from dibs.message import Message
-from tests.waiting import job, receive
+from tests.waiting import job, receive, receive_exactly
 from tests.worlds import World
 
 
@@ -109,7 +109,7 @@ def test_a_duplicate_id_is_refused_where_the_broker_can_know_it(world: World) ->
         broker.send([job("a", b"second", id="same")])
         expected = [b"first", b"second"]
 
-    got = receive(broker.consume(["a"], limit=3), 3, within=0.5)
+    got = receive_exactly(broker.consume(["a"], limit=3), len(expected))
     assert [delivery.message.body for delivery in got] == expected
 
 

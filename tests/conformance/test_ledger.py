@@ -212,6 +212,7 @@ def test_of_a_private_job_neither_arguments_nor_result_nor_error_are_told(world:
     assert endings[failed.id].reason == "failed"
     assert "secret" not in repr(endings)
     assert "private" in (endings[done.id].note or "")
+    until(lambda: broker.dead("a", limit=1))
     assert broker.dead("a", limit=1)[0].message.body == b"secret"
 
 
@@ -388,7 +389,7 @@ def test_a_list_leaves_out_what_is_long(world: World) -> None:
 def test_each_namespace_lists_its_own_jobs(world: World) -> None:
     if not world.open().capabilities.is_shared:
         return
-    left, right = world.open(namespace=f"l{world.name}"), world.open(namespace=f"r{world.name}")
+    left, right = world.open(namespace=f"l{new_id()[-12:]}"), world.open(namespace=f"r{new_id()[-12:]}")
     message = job("a")
 
     left.send([message])

@@ -20,7 +20,7 @@ ASKING = """\
 import sys
 from dibs import Dibs
 app = Dibs(sys.argv[1], namespace=sys.argv[2])
-print(app.job(sys.argv[3]).result(timeout=20))
+print(app.job(sys.argv[3]).result(timeout=60))
 """
 
 
@@ -50,9 +50,9 @@ def test_a_result_comes_back_to_who_handed_over_and_to_who_has_the_id(app: Dibs,
     job = work.enqueue()
     app.drain()
 
-    assert job.result(timeout=20) == (1, 2)
+    assert job.result(timeout=60) == (1, 2)
     other = open_app(shared_world)
-    assert other.job(job.id).result(timeout=20) == [1, 2]
+    assert other.job(job.id).result(timeout=60) == [1, 2]
     assert other.job(job.id).status() == "done"
     other.close()
 
@@ -77,7 +77,7 @@ def test_a_failure_comes_back_as_it_was_raised(app: Dibs) -> None:
     app.drain()
 
     with pytest.raises(JobFailed) as caught:
-        job.result(timeout=20)
+        job.result(timeout=60)
     assert (caught.value.reason, caught.value.type_name, caught.value.message) == (
         "failed",
         "ValueError",
@@ -105,7 +105,7 @@ def test_a_cancelled_job_says_so(app: Dibs) -> None:
 
     app.drain()  # where it is a request, whoever receives the job carries it out
     with pytest.raises(ResultCancelled):
-        job.result(timeout=20)
+        job.result(timeout=60)
 
 
 def test_what_is_not_over_in_time_is_pending(app: Dibs) -> None:
@@ -120,7 +120,7 @@ def test_nobody_knows_what_was_never_handed_over(app: Dibs) -> None:
     app.task(name="work")(lambda: 7).enqueue()
 
     with pytest.raises(UnknownJob):
-        app.job(new_id()).result(timeout=20)
+        app.job(new_id()).result(timeout=60)
     with pytest.raises(UnknownJob):
         app.job(new_id()).result(timeout=0)
 
@@ -130,6 +130,6 @@ def test_a_forked_child_waits_for_what_its_parent_handed_over(app: Dibs) -> None
     app.drain()
 
     if (child := os.fork()) == 0:
-        os._exit(job.result(timeout=20))
+        os._exit(job.result(timeout=60))
 
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7

@@ -9,7 +9,7 @@ from dibs.broker import Broker
 from dibs.errors import ReceiptLost
 from dibs.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
-from tests.waiting import is_idle_while_full, job, receive, receive_nothing, until
+from tests.waiting import is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds import World
 
 
@@ -18,7 +18,14 @@ def test_a_job_is_held_by_one_consumer_at_a_time(world: World) -> None:
     first, second = broker.consume(["a"], limit=10), world.open().consume(["a"], limit=10)
     broker.send([job("a") for _ in range(10)])
 
-    got = receive(first, 10, within=1.0) + receive(second, 10, within=1.0)
+    got = []
+
+    def receive_more():
+        got.extend(receive(first, 10, within=0.3) + receive(second, 10, within=0.3))
+        return len(got)
+
+    until(lambda: receive_more() >= 10)
+    receive_more()
 
     assert len(got) == 10
     assert len({delivery.message.id for delivery in got}) == 10
@@ -115,10 +122,11 @@ def test_a_retry_with_a_delay_waits_for_it(world: World) -> None:
     consumer = broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
 
+    before = now_ms()
     consumer.settle([(delivery, RetryIn(1.0, msgspec.structs.replace(delivery.message, attempt=2)))])
 
-    assert receive_nothing(consumer, within=0.7)
     (again,) = receive(consumer, 1)
+    assert now_ms() - before >= 990
     assert again.message.attempt == 2
 
 
@@ -159,7 +167,7 @@ def test_settling_in_any_order_settles_each(world: World) -> None:
     consumer.settle([(delivery, Done()) for delivery in got[:10] if delivery is not kept])
     consumer.close()
 
-    (left,) = receive(world.open().consume(["a"], limit=20), 20, within=1.0)
+    (left,) = receive_exactly(world.open().consume(["a"], limit=20), 1)
     assert left.message.id == kept.message.id
 
 
@@ -249,7 +257,7 @@ def test_who_closes_without_patience_gives_back_what_it_holds_and_nothing_else(w
 
     consumer.close(lambda: 0.0)
 
-    again = receive(world.open().consume(["a"], limit=2), 2, within=1.0)
+    again = receive_exactly(world.open().consume(["a"], limit=2), 1)
     assert [delivery.message.id for delivery in again] == [held.message.id]
 
 
@@ -267,7 +275,7 @@ def test_a_consumer_gets_only_its_queues(world: World) -> None:
     broker.send([job("a", b"a"), job("b", b"b"), job("c", b"c")])
     consumer = broker.consume(["a", "c"], limit=3)
 
-    got = receive(consumer, 3, within=1.0)
+    got = receive_exactly(consumer, 2)
 
     assert sorted(delivery.message.body for delivery in got) == [b"a", b"c"]
 

@@ -57,7 +57,7 @@ def test_outcomes_are_counted_by_queue_and_kind(world: World) -> None:
         (job("b"), Done(run=a_run())),
     )
 
-    until(lambda: total(broker, "b").done == 1)
+    until(lambda: (total(broker, "b").done, total(broker).runs, total(broker).cancelled) == (1, 4, 1))
     found = total(world.open())
     assert (found.done, found.retried, found.dead, found.cancelled, found.runs) == (2, 1, 1, 1, 4)
     assert total(broker, "c") == Minute(start=0, queue="c")

@@ -54,6 +54,14 @@ class Stage:
         task = self.app.get_task(f"tests.crash.{module}.{name}")
         return task.using(queue=queue).enqueue(*args, **kwargs).id
 
+    def enqueue_gated(self, key: str, **options) -> str:
+        """Enqueue a job that runs until `open_gate` is called."""
+        return self.enqueue("wait_for_file", key, str(self.directory / "gate"), **options)
+
+    def open_gate(self) -> None:
+        """Let the jobs of `enqueue_gated` end."""
+        (self.directory / "gate").touch()
+
     def job(self, id: str) -> JobInfo:  # noqa: A002 -- the word of the API
         """Return what the ledger knows of a job."""
         found = self.app.broker.ledger.job(id)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import logging
 import multiprocessing
 import os
@@ -10,6 +9,7 @@ import pathlib
 import time
 
 from dibs import Backoff, Dibs, current_job
+from tests.crash import gil
 from tests.evidence import record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""))
@@ -29,6 +29,12 @@ def nap(key: str, seconds: float) -> None:
     finally:
         record(LOG, "cleaned-up", key)
     record(LOG, "end", key)
+
+
+@app.task
+def rest(key: str, seconds: float) -> None:
+    """Like `nap`, without a time limit."""
+    nap.function(key, seconds)
 
 
 @app.task(timeout=30 * 86400)
@@ -55,11 +61,11 @@ def _leave_a_pool() -> None:
         next(pool.imap_unordered(time.sleep, (0, 600, 600)))
 
 
-@app.task(timeout=0.2, retries=0)
+@app.task(timeout=1, retries=0)
 def hold_main_thread(key: str) -> None:
     """Run C code that lets no other thread and no signal in, for ever."""
     record(LOG, "start", key)
-    sum(itertools.repeat(0))
+    gil.hold_forever()
 
 
 @app.task(queue="watched")
@@ -110,7 +116,7 @@ def resist_on(key: str) -> None:
 def hold_on(key: str) -> None:
     """Run C code that lets no other thread and no signal in, for ever."""
     record(LOG, "start", key)
-    sum(itertools.repeat(0))
+    gil.hold_forever()
 
 
 @app.task

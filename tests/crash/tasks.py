@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import itertools
 import os
 import pathlib
 import signal
@@ -12,6 +11,7 @@ import stat
 import time
 
 from dibs import Backoff, Bury, Dibs, Message, current_job
+from tests.crash import gil
 from tests.evidence import record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""))
@@ -35,15 +35,8 @@ def work(key: str, seconds: float = 0.0) -> None:
 def hog(key: str, seconds: float) -> None:
     """Keep the GIL for about so long: no other thread of this process runs meanwhile."""
     record(LOG, "start", key)
-    fastest = min(_sum_for(5_000_000) for _ in range(5))  # the machine may be busy just now, and not later
-    _sum_for(int(5_000_000 * seconds / fastest))
+    gil.LIBC.sleep(int(seconds))
     record(LOG, "end", key)
-
-
-def _sum_for(count: int) -> float:
-    began = time.perf_counter()
-    sum(range(count))  # one call of C, which never looks up
-    return time.perf_counter() - began
 
 
 @app.task
@@ -61,6 +54,12 @@ async def awork(key: str, seconds: float = 0.0) -> None:
     record(LOG, "start", key)
     await asyncio.sleep(seconds)
     record(LOG, "end", key)
+
+
+@app.task(queue="async")
+async def await_file(key: str, path: str) -> None:
+    """Run until the test makes a file, without blocking the loop."""
+    await asyncio.to_thread(wait_for_file.function, key, path)
 
 
 @app.task(queue="async")
@@ -212,7 +211,7 @@ async def anap(key: str, seconds: float) -> None:
     record(LOG, "end", key)
 
 
-@app.task(timeout=0.2, retries=0)
+@app.task(timeout=1, retries=0)
 def resist(key: str) -> None:
     """Swallow whatever is raised in it."""
     record(LOG, "start", key)
@@ -223,11 +222,11 @@ def resist(key: str) -> None:
             record(LOG, "resisted", key)
 
 
-@app.task(timeout=0.2, retries=0)
+@app.task(timeout=1, retries=0)
 def hold_interpreter(key: str) -> None:
     """Run C code that lets no other thread and no signal in, for ever."""
     record(LOG, "start", key)
-    sum(itertools.repeat(0))
+    gil.hold_forever()
 
 
 @app.task(timeout=30)

@@ -10,6 +10,7 @@ import re
 import sqlite3
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -113,6 +114,7 @@ class Scene:
         assert [line for line in log.splitlines() if any(sign in line for sign in _TROUBLE)] == []
 
     def _count(self) -> int:
+        time.sleep(0.1)  # counting takes CPU from the worker
         dead = sum(info.dead for info in self.broker.queues(QUEUES))
         return len(events(self._log, "ran")) + dead
 

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from unittest import mock
 
 import pika
 import pytest
@@ -33,8 +34,8 @@ from tests.worlds import MemoryWorld
 
 #: Lines that a worker may say of one outage: two connections are lost and come back, and what is settled late.
 CALM = 12
-#: `handover_timeout` of the producers here, and what an error may come later on a busy machine, in seconds.
-PATIENCE, SLACK = 3.0, 5.0
+#: `handover_timeout` of an impatient producer, and what an error may come later on a busy machine, in seconds.
+PATIENCE, SLACK = 3.0, 15.0
 
 
 class Behind(MemoryWorld):
@@ -54,7 +55,7 @@ def make_stage(tmp_path: Path) -> Iterator[Callable[[str], Stage]]:
         def make(url: str) -> Stage:
             directory = tmp_path / f"stage{len(list(tmp_path.iterdir()))}"
             directory.mkdir()
-            made = Stage(Behind(url), directory, stack, handover_timeout=PATIENCE)
+            made = Stage(Behind(url), directory, stack)
             stack.callback(made.app.close)
             return made
 
@@ -81,6 +82,11 @@ def operator(node: Node) -> Iterator[BlockingChannel]:
         yield connection.channel()
 
 
+def impatient(stage: Stage):
+    """Shorten the producer's timeout for a block in which calls are expected to fail."""
+    return mock.patch.object(stage.app.broker, "_timeout", PATIENCE)
+
+
 def run_cli(url: str, *arguments: str) -> subprocess.Popen[str]:
     """Start a `dibs` command."""
     return subprocess.Popen(
@@ -100,7 +106,7 @@ def done(stage: Stage) -> set[str]:
 def assert_done(stage: Stage, keys: set[str]) -> None:
     """Wait until all of these were done."""
     with contextlib.suppress(AssertionError):
-        until(lambda: keys <= done(stage), within=60.0)
+        until(lambda: keys <= done(stage) or time.sleep(0.1), within=60.0)  # reading the evidence is expensive
     assert sorted(keys - done(stage)) == []
 
 
@@ -130,7 +136,7 @@ def assert_told_in_time(load: Load) -> None:
 def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: Stage, rabbit_node: Node) -> None:
     workers = [stage.worker("-p", "1", "-c", "2"), stage.worker("-p", "1")]
 
-    with Load(stage.app) as load:
+    with impatient(stage), Load(stage.app) as load:
         load.go_on()
         rabbit_node.restart()
         load.go_on()
@@ -178,9 +184,10 @@ def test_a_connection_may_be_cut_at_any_moment(make_stage: Callable[[str], Stage
     proxy.cut()
     assert_done(stage, {"long"})
 
-    stage.enqueue("work", "acknowledged in vain", 0.3)
+    stage.enqueue_gated("acknowledged in vain")
     until(lambda: "acknowledged in vain" in {event.key for event in stage.events("start")})
     with proxy.silence("to the server"):
+        stage.open_gate()
         until(lambda: "acknowledged in vain" in done(stage) and proxy.held["to the server"] > 0)
         proxy.cut()
 
@@ -218,7 +225,7 @@ def test_packets_that_vanish_are_noticed_on_both_sides(
 
     with proxy.silence(*directions):
         began = time.monotonic()
-        with pytest.raises((HandoverUncertain, BrokerUnavailable)):
+        with impatient(stage), pytest.raises((HandoverUncertain, BrokerUnavailable)):
             stage.enqueue("work", "never answered for")
         assert time.monotonic() - began < PATIENCE + SLACK
         until(lambda: "No connection" in worker.log)
@@ -267,17 +274,21 @@ def test_an_alarm_holds_up_producers_and_outcomes_and_nothing_else(
 ) -> None:
     worker = stage.worker("-p", "1")
     slow = {f"slow {number}" for number in range(20)}
-    for key in sorted(slow):
-        stage.enqueue("work", key, 4.0 if key == "slow 0" else 0.1)  # an alarm takes its time to go off
+    stage.enqueue_gated("slow 0")
+    stage.wait_for("start", 1)
+    for key in sorted(slow - {"slow 0"}):
+        stage.enqueue("work", key, 0.1)
     stage.enqueue("fail_once", "retried")
     last = stage.enqueue("bury", "buried")
     until(lambda: stage.status(last) is not None)  # a late write to the ledger would meet the alarm first
 
     with alarm(rabbit_node, short_of):
-        with pytest.raises(HandoverUncertain, match=short_of) as first:  # only now does the server say so
+        # The server reports an alarm only after a publish.
+        with impatient(stage), pytest.raises(HandoverUncertain, match=short_of) as first:
             stage.enqueue("work", "first")
-        with pytest.raises(BrokerBusy, match=short_of):
+        with impatient(stage), pytest.raises(BrokerBusy, match=short_of):
             stage.enqueue("work", "second")
+        stage.open_gate()
         until(lambda: slow <= done(stage) and "buried" in {event.key for event in stage.events("start")})
         assert "retried" not in done(stage)
 
@@ -298,7 +309,7 @@ def test_an_alarm_does_not_keep_a_worker_from_its_end(
     stage.wait_for("start", 1)
 
     with rabbit_node.alarm():
-        with pytest.raises((HandoverUncertain, BrokerBusy)):
+        with impatient(stage), pytest.raises((HandoverUncertain, BrokerBusy)):
             stage.enqueue("work", "shows that there is an alarm")
         release.touch()
         until(lambda: "job will be tried again" in worker.log)
@@ -308,7 +319,7 @@ def test_an_alarm_does_not_keep_a_worker_from_its_end(
         for _ in range(signals - 1):
             worker.signal(signal.SIGTERM)
         assert worker.wait() == 0
-        assert time.monotonic() - began < 15.0  # a fifth of that where nothing else is at work
+        assert time.monotonic() - began < 25.0  # less than the worker's handover timeout
     assert "their jobs run again" in worker.log
 
     stage.worker("-p", "1")
@@ -337,7 +348,7 @@ def test_what_an_operator_deletes_is_made_again(stage: Stage, rabbit_node: Node)
     stage.enqueue("work", "running", 1.5)
     stage.wait_for("start", 1)
     work = stage.app.get_task("tests.crash.tasks.work")
-    work.using(delay=2.0).enqueue("delayed")
+    work.using(delay=5.0).enqueue("delayed")
 
     with operator(rabbit_node) as channel:
         channel.queue_delete(queue)

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers.sqlite import SqliteBroker
-from dibs.errors import BrokerError, StoreGone
+from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.ledger.tables import SCHEMA_VERSION
 from dibs.message import Message
 from tests.crash.conftest import Stage
@@ -165,7 +165,14 @@ def assert_survived(stage: SqliteStage, fault: Fault) -> None:
             producer.send([stage.message("work", "refused")])
         gate.touch()  # what comes of that job can't be recorded now
         until(lambda: "the broker refuses" in worker.log)
-    producer.send([stage.message("work", "after")])
+
+    def is_stored():
+        with suppress(BrokerBusy):  # the worker may hold the lock for longer than this producer waits
+            producer.send([stage.message("work", "after")])
+            return True
+        return False
+
+    until(is_stored)
 
     stage.assert_done_once({"held", "before", "after"})
     lines = [line for line in worker.log.splitlines() if "worker ready" not in line]
@@ -310,7 +317,7 @@ def test_a_worker_whose_lock_file_was_removed_makes_another_and_is_taken_over_fr
     gate.touch()
 
     until(lambda: [event.key for event in stage.events("end")] == ["held"])
-    assert "A worker died, its jobs go to others" in other.log
+    until(lambda: "A worker died, its jobs go to others" in other.log)
     stage.enqueue("work", "after")
     stage.wait_for("end", 2)
 
@@ -320,6 +327,8 @@ def test_a_worker_that_died_without_its_lock_file_is_declared_dead_by_the_comman
 ) -> None:
     doomed = stage.worker("-p", "1")
     gate = stage.hold(doomed)
+    doomed.signal(signal.SIGSTOP)  # or it makes another lock file
+    os.waitpid(doomed.pid, os.WUNTRACED)
     for lock in Path(f"{stage.world.path}-run").glob("*.lock"):
         lock.unlink()
     doomed.kill()
@@ -409,11 +418,16 @@ def test_a_clock_that_is_set_back_delays_what_is_delayed_and_nothing_else(
     monkeypatch.setenv("PYTHONPATH", str(stage.directory))
     monkeypatch.setenv("DIBS_TEST_CLOCK", str(clock))
     doomed = stage.worker("-p", "1")
-    stage.app.get_task("tests.crash.tasks.work").using(delay=30).enqueue("delayed")
+    stage.app.get_task("tests.crash.tasks.work").using(delay=240).enqueue("delayed")
     gate = stage.hold(doomed)
     stage.worker("-p", "1")
 
-    clock.write_text("-3600")
+    def shift_clock(seconds):
+        draft = clock.with_suffix(".new")  # workers must never read an empty file
+        draft.write_text(str(seconds))
+        draft.replace(clock)
+
+    shift_clock(-3600)
     stage.enqueue("work", "ready")
     until(lambda: any(event.key == "ready" for event in stage.events("end")))
     doomed.kill()
@@ -421,5 +435,5 @@ def test_a_clock_that_is_set_back_delays_what_is_delayed_and_nothing_else(
     until(lambda: any(event.key == "held" for event in stage.events("end")))
     assert not [event for event in stage.events() if event.key == "delayed"]
 
-    clock.write_text("60")
+    shift_clock(300)
     until(lambda: any(event.key == "delayed" for event in stage.events("end")))

@@ -42,7 +42,7 @@ def test_a_function_on_the_main_thread_is_cancelled_and_cleans_up(stage: Stage, 
     worker = stage.worker("-p", "1", module="plain_tasks")
     (executor,) = worker.executors
     job = stage.enqueue(name, "long", module="plain_tasks")
-    following = stage.enqueue("nap", "next", 0.0, module="plain_tasks")
+    following = stage.enqueue("rest", "next", 0.0, module="plain_tasks")
     stage.wait_for("start", 1)
 
     assert cancel(stage, job) == "requested"
@@ -118,34 +118,35 @@ def test_those_beside_one_that_holds_the_interpreter_run_again_at_no_cost(stage:
 def test_what_waits_is_cancelled_and_never_runs(stage: Stage, tmp_path: Path) -> None:
     end = tmp_path / "end"
     stage.worker("-p", "1", module="plain_tasks")
-    task = stage.app.get_task("tests.crash.plain_tasks.nap")
+    task = stage.app.get_task("tests.crash.plain_tasks.rest")
     busy = stage.enqueue("wait_for_file", "busy", str(end), module="plain_tasks")
     stage.wait_for("start", 1)
-    ready = stage.enqueue("nap", "ready", 0.0, module="plain_tasks")
+    ready = stage.enqueue("rest", "ready", 0.0, module="plain_tasks")
     delayed = task.using(delay=1.0).enqueue("delayed", 0.0).id
 
     for job in (ready, delayed):
         assert cancel(stage, job) in ("cancelled", "requested")
 
-    end.touch()
-    stage.wait_for_status(busy, "done")
+    cancel(stage, busy)  # once this one has ended, the worker has heard of the others too
+
+    stage.wait_for_status(busy, "cancelled")
     for job in (ready, delayed):
         assert stage.wait_for_status(job, "cancelled").started is None
     time.sleep(1.2)  # the delay is over
-    stage.wait_for_status(stage.enqueue("nap", "last", 0.0, module="plain_tasks"), "done")
+    stage.wait_for_status(stage.enqueue("rest", "last", 0.0, module="plain_tasks"), "done")
     assert [event.key for event in stage.events("start")] == ["busy", "last"]
 
 
 def test_what_is_held_ahead_is_cancelled_and_never_runs(stage: Stage, tmp_path: Path) -> None:
     end = tmp_path / "end"
     stage.worker("-p", "1", module="plain_tasks")
-    nap = stage.app.get_task("tests.crash.plain_tasks.nap")
+    rest = stage.app.get_task("tests.crash.plain_tasks.rest")
     wait = stage.app.get_task("tests.crash.plain_tasks.wait_for_file")
     jobs = stage.app.enqueue_many(
         [
-            *(nap.prepare(str(number), 0.0) for number in range(400)),
+            *(rest.prepare(str(number), 0.0) for number in range(400)),
             wait.prepare("busy", str(end)),
-            *(nap.prepare(f"ahead {number}", 0.0) for number in range(50)),
+            *(rest.prepare(f"ahead {number}", 0.0) for number in range(50)),
         ]
     )
     until(lambda: "busy" in [event.key for event in stage.events("start")])
@@ -164,9 +165,9 @@ def test_what_is_held_ahead_is_cancelled_and_never_runs(stage: Stage, tmp_path: 
 
 def test_a_cancel_that_races_with_the_end_has_one_outcome(stage: Stage) -> None:
     stage.worker("-p", "2", "-c", "2", module="plain_tasks")
-    nap = stage.app.get_task("tests.crash.plain_tasks.nap")
+    rest = stage.app.get_task("tests.crash.plain_tasks.rest")
     chance = random.Random(5)
-    jobs = [job.id for job in stage.app.enqueue_many([nap.prepare(str(number), 0.02) for number in range(100)])]
+    jobs = [job.id for job in stage.app.enqueue_many([rest.prepare(str(number), 0.02) for number in range(100)])]
 
     answers = {}
     for job in jobs:
@@ -206,6 +207,7 @@ def test_what_a_job_says_is_seen_while_it_runs_and_afterwards(stage: Stage, tmp_
         progress = stage.job(job).progress
         return progress is not None and progress.done > least
 
+    stage.wait_for_status(job, "running")
     until(lambda: has_progress(0))
     until(lambda: has_progress(1000))
     until(lambda: bool(stage.job(job).log))
@@ -225,7 +227,7 @@ def test_a_worker_shows_what_it_runs_and_how_many_ended(stage: Stage, tmp_path: 
     end = tmp_path / "end"
     worker = stage.worker("-p", "2", "-c", "3", module="plain_tasks")
     job = stage.enqueue("wait_for_file", "busy", str(end), module="plain_tasks")
-    stage.enqueue("nap", "short", 0.0, module="plain_tasks")
+    stage.enqueue("rest", "short", 0.0, module="plain_tasks")
 
     def shown() -> bool:
         snapshots = stage.app.broker.ledger.workers()

@@ -7,8 +7,9 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,11 @@ import pytest
 
 from dibs import Dibs
 from dibs.chaos.crew import Crew
-from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN
+from dibs.chaos.tasks import NAMESPACE, PLAIN
 from dibs.errors import DibsError
 from dibs.selection import EVERY
 from tests.rabbit_node import Node
 from tests.waiting import until
-from tests.worlds_rabbitmq import RabbitWorld
 
 COMMAND = [sys.executable, "-P", "-m", "dibs", "chaos", "--json", "--patience", "60"]
 #: What is made at least once in 25 seconds; executors more often.
@@ -122,19 +122,6 @@ def breaking(rabbit_node: Node, tmp_path: Path) -> Iterator[list[str]]:
     keeper.join()
 
 
-@contextmanager
-def queues_of_chaos(node: Node) -> Iterator[None]:
-    """Delete what chaos leaves behind: every empty queue costs the node something."""
-    world = RabbitWorld(node)
-    world.namespace = NAMESPACE
-    try:
-        yield
-    finally:
-        node.start()
-        world.open().queues([PLAIN, ASYNC])
-        world.close()
-
-
 @pytest.mark.releases
 @pytest.mark.timeout(40 + SLACK + 30)
 def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
@@ -142,8 +129,7 @@ def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
 ) -> None:
     directory = tmp_path / "own"
     directory.mkdir()
-    with queues_of_chaos(rabbit_node):
-        report = chaos(*breaking, "--seconds", "40", "--jobs", "1500", "--seed", "7", directory=directory)
+    report = chaos(*breaking, "--seconds", "40", "--jobs", "1500", "--seed", "7", directory=directory)
 
     assert report["told"] > 1000
     assert report["dead"].keys() == {"crashed", "failed"}
@@ -160,6 +146,7 @@ def test_a_job_that_vanishes_is_found_to_be_lost(tmp_path: Path) -> None:
     with start("--url", url, "--seconds", "5", "--jobs", "500", "--patience", "3", directory=tmp_path) as process:
         thief = Dibs(url, namespace=NAMESPACE)
         while process.poll() is None:
+            time.sleep(0.02)
             with suppress(DibsError):  # it does not exist yet, or is busy
                 stolen += thief.broker.drop(PLAIN, EVERY)
         thief.close()

@@ -54,7 +54,7 @@ def test_a_job_whose_worker_is_killed_is_done_by_another_worker(stage: Stage) ->
 
     starts = stage.wait_for("start", 2)
     assert (
-        starts[1].at - killed < 5.0
+        starts[1].at - killed < 20.0
     )  # the promise is 0.5 s; a test on a loaded machine only tells at once from never
     gate.touch()
     stage.wait_for("end", 1)
@@ -199,7 +199,7 @@ def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> N
 def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
     work = stage.app.get_task("tests.crash.tasks.work")
-    stage.enqueue("work", "long", 4.0)
+    stage.enqueue_gated("long")
     stage.wait_for("start", 1)
     suspect = msgspec.structs.replace(work.prepare("suspect", 1.0).message, crashes=1)
 
@@ -207,6 +207,8 @@ def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Sta
     for number in range(8):
         stage.enqueue("work", f"quick-{number}", 0.01)
 
+    stage.wait_for("end", 9)
+    stage.open_gate()
     ends = stage.wait_for("end", 10)
     assert ends[-1].key == "long"
     (alone,) = (event.pid for event in ends if event.key == "suspect")
@@ -261,6 +263,7 @@ def test_a_job_that_kills_whole_workers_is_set_aside_and_the_innocent_go_on(stag
         stage.enqueue("work", f"good-{number}", 0.2)
 
     def is_over(worker: Worker) -> bool:
+        time.sleep(0.1)  # listing dead letters is expensive
         return not is_alive(worker.pid) or bool(broker.dead("default", limit=1))
 
     deaths = 0

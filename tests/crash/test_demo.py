@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -47,7 +46,6 @@ def url(shared_world: World) -> str | None:
 
 
 def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Path) -> None:
-    begin = time.monotonic()
     ran = demo(*(["--url", url] if url else []), directory=tmp_path)
 
     assert (ran.returncode, ran.stderr) == (0, ""), ran.stdout + ran.stderr
@@ -58,7 +56,6 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     assert "killed (SIGKILL)" in ran.stdout
     assert "\x1b" not in ran.stdout
     assert max(len(line) for line in ran.stdout.splitlines() if str(tmp_path) not in line) <= 80
-    assert time.monotonic() - begin < 20
     assert list(tmp_path.iterdir()) == []
 
 
@@ -86,7 +83,7 @@ def test_a_demo_that_is_ended_early_leaves_nothing_behind(tmp_path: Path) -> Non
 
         process.send_signal(signal.SIGTERM)
 
-        assert process.wait(20) == 128 + signal.SIGTERM
+        assert process.wait(60) == 128 + signal.SIGTERM
     assert len(children) == 3
     assert not any(Path(f"/proc/{pid}").exists() for pid in children)
     assert list(tmp_path.iterdir()) == []

@@ -58,7 +58,7 @@ def test_a_job_longer_than_the_consumer_timeout_runs_once(impatient_stage: Stage
 def test_a_job_whose_worker_dies_after_a_renewal_is_done_by_another_worker(impatient_stage: Stage) -> None:
     stage = impatient_stage
     doomed = stage.worker("-p", "1")
-    stage.enqueue("work", "long", 60.0)  # it must not end before the other worker is there
+    stage.enqueue("work", "long", 600.0)  # it must not end before the other worker is there
     stage.wait_for("start", 1)
     if stage.app.broker.capabilities.server.startswith("RabbitMQ 3.1"):
         until(lambda: "The hold on long jobs is renewed" in doomed.log, within=60)
@@ -77,18 +77,18 @@ def test_a_job_that_holds_the_gil_for_longer_than_three_heartbeats_runs_once(
     with ExitStack() as stack:
         if isinstance(shared_world, RabbitWorld):
             patch = stack.enter_context(pytest.MonkeyPatch.context())
-            patch.setattr(shared_world, "url", f"{shared_world.url}?heartbeat=1")
+            patch.setattr(shared_world, "url", f"{shared_world.url}?heartbeat=3")
         stage = Stage(shared_world, tmp_path / "stage", stack)
         stage.directory.mkdir()
         worker = stage.worker("-p", "1", "-c", "2")
 
-        stage.enqueue("hog", "hog", 6.0)
+        stage.enqueue("hog", "hog", 12.0)
         (end,) = stage.wait_for("end", 1, within=60)
         stage.enqueue("work", "next")
         stage.wait_for("end", 2)
 
         assert [event.key for event in stage.events("start")] == ["hog", "next"]
-        assert end.at - stage.events("start")[0].at > 3.0
+        assert end.at - stage.events("start")[0].at > 9.0
         assert worker.executors == [end.pid]
         assert "No connection" not in worker.log
         stage.app.close()

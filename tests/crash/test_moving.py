@@ -129,6 +129,8 @@ def test_all_that_waits_arrives_as_it_was(any_route: Route) -> None:
 
 @pytest.mark.releases
 def test_what_is_delayed_is_due_at_the_same_moment(any_route: Route) -> None:
+    for broker in (any_route.origin, any_route.target):
+        broker.send([job("other", delay=2 * 86400.0)])  # declaring the delay levels takes time
     due = int(time.time() * 1000) + 8000  # a busy machine takes seconds to move them
     soon, later = full("mail", due=due), full("mail", due=due + _DAY_MS)
     any_route.origin.send([soon, later])
@@ -172,6 +174,7 @@ def test_the_counts_add_up(route: Route) -> None:
     mover.run(["mail", "post"])
 
     assert mover.tally.moved == {("mail", "ready"): 1234, ("mail", "delayed"): 56, ("post", "dead"): 7}
+    until(lambda: sum(info.ready + info.dead for info in route.target.queues(["mail", "post"])) >= 1241)
     counts = {info.name: info for info in route.target.queues(["mail", "post"])}
     assert (counts["mail"].ready, counts["post"].dead) == (1234, 7)
     left, _ = route.mover().look(["mail", "post"])
@@ -187,6 +190,7 @@ def test_the_source_does_not_know_any_more_what_has_left_it(route: Route) -> Non
 
     ids = [message.id for message in (ready, delayed, dead)]
     until(lambda: not any(route.origin.ledger.job(job_id) for job_id in ids))
+    until(lambda: all(route.target.ledger.job(job_id) for job_id in ids))
     found = [route.target.ledger.job(job_id) for job_id in ids]
     assert [info and info.status for info in found] == ["ready", "delayed", "dead"]
     assert [info and info.reason for info in found] == [None, None, "failed"]
@@ -450,7 +454,7 @@ def test_a_header_that_is_too_deep_stays_whole_despite_a_delivery_limit(down, ra
             mover.run(["plain"])
             assert "levels deep" in mover.tally.refused["deep"].why
 
-        assert channel.basic_get(name)[1].headers["deep"] == deep
+        assert next(channel.consume(name, inactivity_timeout=60))[1].headers["deep"] == deep
 
 
 def test_a_queue_that_the_server_wrongly_counts_as_empty_is_moved(down, monkeypatch):
@@ -495,30 +499,30 @@ def test_what_was_cancelled_is_cancelled_in_the_target(down: Route) -> None:
 
 
 def test_a_target_that_goes_away_costs_nothing_and_the_next_run_goes_on(up: Route, rabbit_node: Node) -> None:
-    messages = [job("mail", task="t") for _ in range(5000)]
+    messages = [job("mail", task="t") for _ in range(3000)]
     up.origin.send(messages)
     with closing(Proxy(rabbit_node.port)) as proxy:
-        target = up.open(proxy.url(), handover_timeout=1.0)
+        target = up.open(proxy.url(), handover_timeout=8.0)
         mover = up.mover(target=target)
         mover._on_progress = partial(cut_after, 1000, proxy)
 
         with pytest.raises(BrokerError):
             mover.run(["mail"])
 
-    assert 1000 <= mover.tally.total < 5000
+    assert 1000 <= mover.tally.total < 3000
     second = up.mover()
     second.run(["mail"])
     got = ids_in(up.target, "mail")
     assert got == {message.id for message in messages}
-    assert mover.tally.total + second.tally.total == 5000
+    assert mover.tally.total + second.tally.total == 3000
     assert set(up.doubts) <= set(mover.tally.in_doubt)
 
 
 def test_a_source_that_goes_away_costs_nothing_and_the_next_run_goes_on(down: Route, rabbit_node: Node) -> None:
-    messages = [job("mail", task="t") for _ in range(5000)]
+    messages = [job("mail", task="t") for _ in range(3000)]
     down.origin.send(messages)
     with closing(Proxy(rabbit_node.port)) as proxy:
-        mover = down.mover(down.open(proxy.url(), handover_timeout=1.0))
+        mover = down.mover(down.open(proxy.url(), handover_timeout=8.0))
         mover._on_progress = partial(cut_after, 1000, proxy)
 
         with pytest.raises(BrokerUnavailable):

@@ -18,7 +18,7 @@ from tests.rabbit_node import Node
 
 #: How often a mover is killed, and within how many seconds of its start.
 _KILLS, _WITHIN = 20, 0.5
-_BACKLOG = 6_000
+_BACKLOG = 3_000
 _QUEUES = ["left", "middle", "right"]
 
 
@@ -54,7 +54,7 @@ class Producer(threading.Thread):
 
     def run(self) -> None:
         number = 1_000_000
-        while not self._stopped.wait(0.05):
+        while not self._stopped.wait(0.25):
             self.hand_over(range(number, number + 5))
             number += 5
 

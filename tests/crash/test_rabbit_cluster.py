@@ -38,6 +38,7 @@ def stage(cluster: Cluster, tmp_path: Path, handover_timeout: float) -> Iterator
         made.app.close()
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("handover_timeout", [3.0])
 def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Cluster) -> None:
     worker = stage.worker("-p", "1", "-c", "2")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import time
@@ -18,11 +19,13 @@ from tests.worlds_sqlite import SqliteWorld
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
     worker = stage.worker("-p", "1")
-    stage.enqueue("work", "running", 1.0)
+    stage.enqueue_gated("running")
     stage.enqueue("work", "waiting", 0.0)
     stage.wait_for("start", 1)
 
     worker.signal(number)
+    until(lambda: "stopping" in worker.log)
+    stage.open_gate()
 
     assert worker.wait() == 0
     assert [event.key for event in stage.events("end")] == ["running"]
@@ -32,11 +35,13 @@ def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
 
 def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
-    stage.enqueue("work", "running", 1.0)
+    stage.enqueue_gated("running")
     stage.wait_for("start", 1)
 
     for pid in (*worker.executors, worker.pid):
         os.kill(pid, signal.SIGTERM)
+    until(lambda: "stopping" in worker.log)
+    stage.open_gate()
 
     assert worker.wait() == 0
     assert [event.key for event in stage.events("end")] == ["running"]
@@ -44,15 +49,16 @@ def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None
 
 def test_a_stopping_worker_gives_back_those_that_were_to_run_alone(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-c", "2", "--grace", "60")
-    stage.enqueue("work", "a", 2.0)
-    stage.enqueue("work", "b", 2.0)
+    stage.enqueue_gated("a")
+    stage.enqueue_gated("b")
     (start, _) = stage.wait_for("start", 2)
 
     stopping.signal(signal.SIGTERM)
     until(lambda: "stopping" in stopping.log)
     os.kill(start.pid, signal.SIGKILL)
 
-    assert stopping.wait(10.0) == 0
+    assert stopping.wait() == 0
+    stage.open_gate()
     stage.worker("-p", "2")
     assert {event.key for event in stage.wait_for("end", 2)} == {"a", "b"}
 
@@ -74,7 +80,7 @@ def test_what_waits_to_run_alone_is_given_back_as_soon_as_the_worker_stops(stage
 
 def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--grace", "0.3")
-    stage.enqueue("work", "long", 1.5)
+    stage.enqueue_gated("long")
     stage.wait_for("start", 1)
 
     worker.signal(signal.SIGTERM)
@@ -82,6 +88,7 @@ def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> Non
     assert worker.wait() == 0
     assert "handed back" in worker.log
     assert stage.events("end") == []
+    stage.open_gate()
     stage.worker("-p", "1")
     stage.wait_for("end", 1)
     assert len(stage.events("start")) == 2
@@ -96,13 +103,13 @@ def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
     until(lambda: "stopping" in worker.log)
     worker.signal(signal.SIGTERM)
 
-    assert worker.wait(10.0) == 0
+    assert worker.wait() == 0
     assert "handed back" in worker.log
 
 
 def test_a_stopping_worker_does_not_keep_what_others_could_do(stage: Stage) -> None:
-    stopping = stage.worker("-p", "1", "-q", "left", "-q", "middle", "-q", "right")
-    stage.enqueue("work", "long", 10.0, queue="left")
+    stopping = stage.worker("-p", "1", "-q", "left", "-q", "middle", "-q", "right", "--grace", "600")
+    stage.enqueue_gated("long", queue="left")
     stage.wait_for("start", 1)
     stage.enqueue("work", "short-1", queue="middle")
     stage.enqueue("work", "short-2", queue="right")
@@ -110,6 +117,8 @@ def test_a_stopping_worker_does_not_keep_what_others_could_do(stage: Stage) -> N
     stopping.signal(signal.SIGTERM)
     stage.worker("-p", "1")
 
+    stage.wait_for("end", 2)
+    stage.open_gate()
     first, second, _ = stage.wait_for("end", 3)
     assert {first.key, second.key} == {"short-1", "short-2"}
 
@@ -127,28 +136,29 @@ def test_a_burst_ends_when_nothing_is_ready(stage: Stage) -> None:
 def test_coroutines_and_functions_run_side_by_side(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
 
-    began = time.monotonic()
     for number in range(3):
-        stage.enqueue("awork", f"async-{number}", 1.0)
-    stage.enqueue("work", "plain", 1.0)
+        stage.enqueue("await_file", f"async-{number}", str(stage.directory / "gate"))
+    stage.enqueue_gated("plain")
 
     stage.wait_for("start", 4)
-    assert len(stage.events("end")) < 4 or time.monotonic() - began < 2.0
-    stage.wait_for("end", 4)
-    assert len({event.pid for event in stage.events("end")}) == 1
+    assert stage.events("end") == []
+    stage.open_gate()
+    assert len({event.pid for event in stage.wait_for("end", 4)}) == 1
 
 
 def test_an_idle_worker_sleeps(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
     stage.enqueue("work", "warm-up")
     stage.wait_for("end", 1)
-    before = context_switches(worker)
 
-    time.sleep(3.0)
+    def switches_in_three_seconds():
+        before = context_switches(worker)
+        time.sleep(3.0)
+        return context_switches(worker) - before
 
     # A poll at 10 Hz would be 30 a process. SQLite looks at its data version once a second; RabbitMQ's heartbeat
     # and its thread's timers wake some too.
-    assert context_switches(worker) - before < 25
+    until(lambda: switches_in_three_seconds() < 25)  # at first it still records the job
 
 
 def context_switches(worker: Worker) -> int:
@@ -186,13 +196,14 @@ def test_an_executor_that_can_not_be_replaced_is_tried_less_and_less_often(tmp_p
         worker.wait_ready()
         until(lambda: len(worker.executors) == 2)
         (tmp_path / "down").touch()
+        began = time.monotonic()
         os.kill(worker.executors[0], signal.SIGKILL)
         until(lambda: "could not be replaced" in worker.log)
         broker = world.open()
         broker.send([job("plain") for _ in range(200)])
         until(lambda: not any(info.ready for info in broker.queues()))
 
-        assert worker.log.count("could not be replaced") <= 4
+        assert worker.log.count("could not be replaced") <= max(4, 2 + math.log2(time.monotonic() - began))
         assert "postgresql://shop:***@db/shop" in worker.log
         assert "secret" not in worker.log
     world.close()

@@ -49,8 +49,11 @@ def test_a_function_on_a_thread_is_interrupted_and_its_executor_replaced(stage: 
     worker = stage.worker("-p", "1", "-c", "3")
     (executor,) = worker.executors
 
+    stage.enqueue_gated("beside it")
+    stage.wait_for("start", 1)
     stage.enqueue("spin", "long")
-    stage.enqueue("work", "beside it", 1.5)
+    until(lambda: "a thread was interrupted" in worker.log)
+    stage.open_gate()
 
     (end,) = stage.wait_for("end", 1)
     until(lambda: [event.key for event in stage.events("start")].count("long") == 2)
@@ -67,18 +70,21 @@ def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_ar
     worker = stage.worker("-p", "1", "-c", "2")
     (executor,) = worker.executors
 
+    stage.enqueue_gated("beside it")
+    stage.wait_for("start", 1)
     stage.enqueue("resist", "stubborn")
-    stage.enqueue("work", "beside it", 8.0)
 
     stage.wait_for("resisted", 1)
     until(lambda: len(worker.executors) == 2)  # its successor, after 5 s
     stage.enqueue("work", "later")
+    stage.wait_for("end", 1)
+    stage.open_gate()
     ends = stage.wait_for("end", 2)
     until(lambda: bool(reasons(stage)))
     assert [(end.key, end.pid == executor) for end in ends] == [("later", False), ("beside it", True)]
     ((reason, error),) = reasons(stage)
     assert reason == "failed"
-    assert error.startswith("The job ran longer than its time limit of 0.2 s and did not end when it was asked to")
+    assert error.startswith("The job ran longer than its time limit of 1 s and did not end when it was asked to")
     until(lambda: executor not in worker.executors)
     assert len([event for event in stage.events("start") if event.key == "beside it"]) == 1
     (letter,) = stage.app.broker.dead("default", limit=5)
@@ -111,6 +117,7 @@ def test_a_main_thread_that_no_signal_reaches_is_killed(stage: Stage) -> None:
     stage.enqueue("nap", "next", 0.0, module="plain_tasks")
 
     (end,) = stage.wait_for("end", 1)
+    until(lambda: bool(reasons(stage)))
     assert end.pid != executor
     ((reason, error),) = reasons(stage)
     assert (reason, "did not end when it was asked to" in error) == ("failed", True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,7 +15,20 @@ from dibs import Dibs
 from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.site import Site
+from tests.proxy import stop_accepting
 from tests.waiting import until
+
+
+class _Server(uvicorn.Server):
+    """Leaves no socket open, even if a browser connects during the shutdown."""
+
+    async def shutdown(self, sockets=None):
+        for server in self.servers:
+            await stop_accepting(server)
+        await super().shutdown(sockets)
+        for connection in list(self.server_state.connections):
+            connection.transport.abort()
+        await asyncio.sleep(0)
 
 
 class Served(NamedTuple):
@@ -40,7 +54,7 @@ def serving(application: ASGIApp) -> Iterator[str]:
     config = uvicorn.Config(
         application, host="127.0.0.1", port=0, log_level="error", ws="none", timeout_graceful_shutdown=1
     )
-    server = uvicorn.Server(config)
+    server = _Server(config)
     thread = threading.Thread(target=server.run, name="dashboard-under-test")
     thread.start()
     try:

@@ -44,7 +44,7 @@ def test_an_address_that_is_none_is_refused(scene: Scene, path: str, caplog: pyt
 
     assert 400 <= answer.status_code < 500, answer.status_code
     assert "Traceback" not in answer.text
-    assert not caplog.records
+    assert not [record for record in caplog.records if record.name != "dibs.rabbitmq"]
 
 
 @pytest.mark.parametrize("after", ["somewhere", "9" * 23, "9" * 5000])
@@ -129,4 +129,4 @@ def test_bytes_that_are_no_request_are_refused(scene: Scene, sent: bytes, caplog
 
     assert got == b"" or b" 4" in got.splitlines()[0]
     assert after.status_code == 200
-    assert not caplog.records
+    assert not [record for record in caplog.records if record.name != "dibs.rabbitmq"]

@@ -87,7 +87,7 @@ def test_what_workers_do_is_seen_without_a_reload(
         fail.enqueue("it was <b>me</b>")
 
         expect(page.locator("[data-live=live_failures]")).to_contain_text("ValueError: it was <b>me</b>")
-        long = slow.enqueue(60.0)
+        long = slow.enqueue(600.0)
         expect(page.locator("[data-live=live_timeline] .bar rect.running")).to_have_count(1)
         expect(page.locator("[data-live=live_nav] .badge")).to_have_text("1")
         expect(page.locator("[data-live=live_timeline] .bar rect.done")).to_have_count(1)

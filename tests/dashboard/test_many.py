@@ -60,6 +60,7 @@ def test_a_list_leads_on_to_older_jobs(browser: Browser, crowd: Dibs) -> None:
         seen = page.locator("tbody tr").evaluate_all("(rows) => rows.map((row) => row.dataset.key)")
         page.get_by_role("link", name="Older →").click()
         page.get_by_role("link", name="← Newest").wait_for()
+        page.wait_for_load_state()
 
         older = page.locator("tbody tr").evaluate_all("(rows) => rows.map((row) => row.dataset.key)")
     assert len(seen) == len(older) == 50

@@ -27,7 +27,7 @@ def test_pages_show_what_workers_do_and_survive_the_server(
     browser: Browser, rabbit_node: Node, tmp_path: Path
 ) -> None:
     (tmp_path / "busy_tasks.py").write_text(TASKS)
-    app = Dibs(rabbit_node.url, namespace="eyes", handover_timeout=5.0)
+    app = Dibs(rabbit_node.url, namespace="eyes")
 
     @app.task(name="slow")
     def slow(seconds: float) -> float:
@@ -61,7 +61,7 @@ def test_pages_show_what_workers_do_and_survive_the_server(
         tab.wait_live()
         rabbit_node.kill()
         try:
-            expect(page.locator("#gone")).to_be_visible(timeout=40_000)
+            expect(page.locator("#gone")).to_be_visible()
             expect(page.locator("#live")).to_have_attribute("data-state", "lost")
         finally:
             rabbit_node.start()
@@ -76,22 +76,22 @@ def test_pages_show_what_workers_do_and_survive_the_server(
 
 
 def test_queues_are_shown_also_to_an_app_that_names_none(rabbit_node: Node) -> None:
-    app, stranger = (Dibs(rabbit_node.url, namespace="heard", handover_timeout=5.0) for _ in range(2))
+    app, stranger = (Dibs(rabbit_node.url, namespace="heard") for _ in range(2))
 
     @app.task(name="slow", queue="far away")
     def slow(seconds: float) -> float:
         return seconds
 
     slow.enqueue(1.0)
+    app.close()  # writes the ledger record, which follows the job
     with served(stranger) as dashboard:
         page = httpx.get(f"{dashboard.url}/queues", trust_env=False, timeout=60)
     assert 'data-key="far away"' in page.text
     stranger.close()
-    app.close()
 
 
 def test_without_a_ledger_queues_are_shown_and_it_is_said_why(browser: Browser, rabbit_node: Node) -> None:
-    app = Dibs(f"{rabbit_node.url}?ledger=off", namespace="blind", handover_timeout=5.0)
+    app = Dibs(f"{rabbit_node.url}?ledger=off", namespace="blind")
 
     @app.task(name="slow")
     def slow(seconds: float) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
@@ -31,7 +32,9 @@ def counted(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return threads
 
 
-def test_pages_that_are_asked_for_together_share_a_count(scene: Scene, counted: list[str]) -> None:
+def test_pages_that_are_asked_for_together_share_a_count(scene, counted, monkeypatch):
+    monkeypatch.setattr(module, "_FRESH", 600.0)
+    monkeypatch.setattr(module, "_STALE", 600.0)
     source = Source(scene.app, hides_arguments=False)
 
     assert source.board() is source.board()
@@ -139,7 +142,10 @@ def test_threads_are_left_to_others_while_a_ledger_is_read_first(
     assert [info.is_paused for info in scene.broker.queues()] == [True]
 
 
-def test_depths_that_were_seen_stand_in_the_minutes(scene: Scene) -> None:
+def test_depths_that_were_seen_stand_in_the_minutes(scene, monkeypatch):
+    now = time.time_ns()  # the minute must not change
+    monkeypatch.setattr(time, "time_ns", lambda: now)
+    monkeypatch.setattr(time, "time", lambda: now / 1e9)
     source = Source(scene.app, hides_arguments=False)
     scene.send("a")
     scene.ran("b", Done(run=a_run()))

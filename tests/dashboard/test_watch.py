@@ -40,6 +40,7 @@ class Looks:
 
 @pytest.fixture(autouse=True)
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_SILENCE", 60.0)
     monkeypatch.setattr(module, "_PERIOD", 0.001)
     monkeypatch.setattr(module, "_PATIENCE", 0.01)
 
@@ -94,7 +95,7 @@ def test_nobody_looks_for_nobody() -> None:
             await next_news(follow)
             assert not is_idle(watch)
         assert is_idle(watch)
-        await asyncio.sleep(0.01)  # a look that was under way is over
+        await asyncio.wrap_future(watch._threads.submit(int))  # a look that was under way is over
         before = looks.count
         await asyncio.sleep(0.05)
         assert looks.count == before
@@ -174,7 +175,9 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
         async with aclosing(watch.follow(VIEW)) as follow:
             assert "has not answered" in str((await next_news(follow)).gone)
             answer.set()
-            assert await next_news(follow) == News({"live_a": "one"})
+            while (news := await next_news(follow)).gone:
+                assert "has not answered" in news.gone
+            assert news == News({"live_a": "one"})
 
     with ThreadPoolExecutor(1) as threads:
         asyncio.run(asyncio.wait_for(story(), 30))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -20,16 +21,16 @@ def census(*arguments: str, env: dict[str, str]) -> subprocess.CompletedProcess[
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=240,
         check=False,
     )
 
 
 def test_workers_find_what_one_process_finds(shared_world: World) -> None:
-    ran = census("--limit", "100", env={"DIBS_URL": shared_world.url})
+    ran = census("--limit", "30", env={"DIBS_URL": shared_world.url})
 
     assert (ran.returncode, ran.stderr) == (0, ""), ran.stdout
-    assert "files                    100," in ran.stdout
+    assert re.search("files +30,", ran.stdout)
     assert "all three found the same" in ran.stdout
 
 

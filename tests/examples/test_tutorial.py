@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,7 +22,7 @@ TEXTS = ["Pune..", "Agra.", "Delhi.", "Kochi.", "Goa"]
 def send(world: World, *texts: str) -> None:
     """`dibs send`, as it is typed."""
     command = [sys.executable, "-m", "dibs", "send", "task_queue", *texts]
-    subprocess.run(command, env={**os.environ, "DIBS_URL": world.url}, check=True, capture_output=True, timeout=20)
+    subprocess.run(command, env={**os.environ, "DIBS_URL": world.url}, check=True, capture_output=True, timeout=60)
 
 
 @pytest.fixture
@@ -54,27 +53,25 @@ def done(worker: Worker) -> int:
 
 
 def test_three_workers_share_the_messages(shared_world: World, workers: list[Worker]) -> None:
-    begin = time.monotonic()
     send(shared_world, *TEXTS)
     until(lambda: sum(map(done, workers)) == len(TEXTS))
-    seconds = time.monotonic() - begin
 
     assert sorted(text for worker in workers for text in received(worker)) == sorted(TEXTS)
-    assert all(received(worker) for worker in workers)
-    assert seconds < sum(text.count(".") for text in TEXTS)
+    send(shared_world, *["Mumbai" + "." * 600] * 3)
+    until(lambda: all("started Mumbai" in worker.log for worker in workers))  # all three at once
 
 
 def test_the_message_of_a_killed_worker_is_received_by_another_one(
     shared_world: World, workers: list[Worker]
 ) -> None:
-    send(shared_world, "Pune..")
+    send(shared_world, "Pune.....")
     until(lambda: any(map(received, workers)))
     victim = next(worker for worker in workers if received(worker))
     others = [worker for worker in workers if worker is not victim]
 
     victim.kill()
 
-    until(lambda: any(map(received, others)), within=5)
+    until(lambda: any(map(received, others)))
     until(lambda: sum(map(done, others)) == 1)
     assert done(victim) == 0
-    assert sorted(received(worker) for worker in others) == [[], ["Pune.."]]
+    assert sorted(received(worker) for worker in others) == [[], ["Pune....."]]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import urllib.request
@@ -18,7 +17,7 @@ import pytest
 
 from dibs import Dibs
 from tests.evidence import Event, events
-from tests.rabbit_node import Node
+from tests.rabbit_node import Node, _free_port
 from tests.waiting import until
 from tests.workers import Worker
 
@@ -68,10 +67,7 @@ def node_program() -> list[str]:
 @pytest.fixture(scope="session")
 def management_port() -> int:
     """A free port for the node's HTTP API."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    return _free_port()
 
 
 @pytest.fixture
@@ -88,7 +84,7 @@ def management_api(bench: Bench, rabbit_node: Node, management_port: int) -> str
         return False
 
     if not answers():
-        rabbit_node.ctl("eval", _ENABLE_MANAGEMENT % management_port)
+        rabbit_node.eval(_ENABLE_MANAGEMENT % management_port)
         until(answers)
     return f"http://guest:guest@127.0.0.1:{management_port}/api"
 

@@ -13,6 +13,7 @@ import pytest
 from tests.interop import tasks
 from tests.interop.conftest import EXAMPLES, Bench
 from tests.rabbit_node import Node
+from tests.waiting import until
 
 #: Runs the program of a language: queue, task, arguments as JSON texts. Returns the exit code.
 Enqueue = Callable[..., int]
@@ -63,6 +64,7 @@ def test_a_job_with_wrong_arguments_is_dead_and_the_worker_goes_on(bench: Bench,
     enqueue("pictures", "tests.interop.tasks.resize", '"b.png"')
 
     assert [event.key for event in bench.wait_for("job")] == ["b.png 800"]
+    until(lambda: bench.app.broker.dead("pictures", limit=1))
     (letter,) = bench.app.broker.dead("pictures", limit=10)
     assert letter.reason == "bad-arguments"
     assert "width" in letter.error

@@ -85,8 +85,8 @@ def test_it_fits_80_by_24_and_larger_and_follows_the_window(
 
     tmux.resize(120, 40)
     tmux.wait_until(lambda screen: AT_120 in screen)
-    assert len(tmux.screen.splitlines()) == 40
-    assert tmux.screen.splitlines()[-1] == " p pause/resume   ↑↓ choose   Tab pane   ? help   q quit"
+    keys = " p pause/resume   ↑↓ choose   Tab pane   ? help   q quit"
+    tmux.wait_until(lambda screen: screen.splitlines()[39:] == [keys])
 
     tmux.resize(40, 10)
     tmux.wait_until(lambda screen: "WORKERS" not in screen and "▸ QUEUES" in screen)
@@ -136,7 +136,7 @@ def test_keys_cancel_what_runs_and_replay_what_is_dead(
     until(lambda: app.job(running).status() == "cancelled")
     tmux.wait("45% half way", gone=True)
 
-    before = re.search(r"(\d\d:\d\d:\d\d)  dead   tasks.fail", tmux.screen)
+    before = re.search(r"(\d\d:\d\d:\d\d)  dead   tasks.fail", tmux.wait("dead   tasks.fail"))
     assert before is not None
     until(lambda: time.strftime("%H:%M:%S", time.gmtime()) != before[1])  # the next death must look different
     tmux.press("3", "r")

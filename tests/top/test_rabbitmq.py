@@ -46,7 +46,7 @@ def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
 
     rabbit_node.kill()
     tmux.wait("shown is what was seen at")
-    assert "tasks.fail" in tmux.screen
+    tmux.wait("tasks.fail")
 
     rabbit_node.start()
     tmux.wait("shown is what was seen at", gone=True)
