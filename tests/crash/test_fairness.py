@@ -19,16 +19,15 @@ def test_uneven_jobs_are_done_in_nearly_the_ideal_time(stage: Stage, shape: str)
     stage.app.enqueue_many([task.prepare(str(n), 0.2 if n % 2 == 0 else 0.001) for n in range(200)])
 
     stage.wait_for("end", 200, within=60.0)
-    # Two long jobs left to one side make a makespan of 1.02 times the ideal; six make one of 1.06.
+    # 51 long jobs on one side and 49 on the other make a makespan of 1.02 times the ideal; 53 and 47 of 1.06.
     assert most_hoarded(stage) <= 2
 
 
 def most_hoarded(stage: Stage) -> int:
-    """Return how many long jobs one executor started after the other had run out of work."""
-    starts = [event for event in stage.events("start") if int(event.key) % 2 == 0]
-    last_ends = {event.pid: event.at for event in stage.events("end")}
-    assert all(35 <= sum(event.pid == pid for event in starts) <= 65 for pid in last_ends)
-    return sum(event.at > min(last_ends.values()) for event in starts)
+    """Return by how many long jobs the busier executor outdid the other."""
+    long_jobs = [event.pid for event in stage.events("end") if int(event.key) % 2 == 0]
+    counts = [long_jobs.count(pid) for pid in set(long_jobs)]
+    return max(counts) - min(counts)
 
 
 def test_long_jobs_hold_no_short_ones_up(stage: Stage) -> None:

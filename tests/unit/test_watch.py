@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import random
 import signal
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -315,3 +317,18 @@ def test_an_alarm_that_no_thread_was_to_be_had_for_is_not_the_last() -> None:
     alarms.set(0.0, rung.set)
 
     assert rung.wait(20.0)
+
+
+def test_a_tracer_still_works_after_an_interrupt_was_taken_back():
+    """Python 3.11 loops for ever in a traced call while it expects an asynchronous exception."""
+    script = (
+        "import sys, threading, types\n"
+        "from dibs.worker.interrupters import ThreadInterrupter\n"
+        "ThreadInterrupter(None).settle(types.SimpleNamespace(is_raised=True, thread=threading.get_ident()))\n"
+        "sys.settrace(lambda *_: None)\n"
+        "(lambda: print('traced'))()\n"
+    )
+
+    ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=30, check=True)
+
+    assert ran.stdout == "traced\n"

@@ -95,7 +95,17 @@ class ThreadInterrupter:
         """Wait until the interrupt is sent, which it is about to be, and take it back if it was not raised yet."""
         while not watch.is_raised:
             time.sleep(0.0001)
-        _raise_in(watch.thread, None)
+        # Replace it: after one is cleared, Python 3.11 hangs in every call that a debugger or profiler traces.
+        try:
+            _raise_in(watch.thread, _TakenBack)
+            while True:
+                time.sleep(0)
+        except _TakenBack:
+            pass
+
+
+class _TakenBack(BaseException):
+    """Replaces an interrupt that came too late."""
 
 
 def cancel(watches: dict[int, FunctionWatch], numbers: frozenset[int]) -> None:
@@ -105,6 +115,5 @@ def cancel(watches: dict[int, FunctionWatch], numbers: frozenset[int]) -> None:
             watch.interrupt(JobCancelled)
 
 
-def _raise_in(thread: int, kind: type[BaseException] | None) -> None:
-    value = ctypes.py_object(kind) if kind is not None else ctypes.py_object()
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), value)
+def _raise_in(thread: int, kind: type[BaseException]) -> None:
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(kind))
