@@ -42,7 +42,7 @@ def _class(name, kind):
             value = getattr(kind, member, None)
             if member == "__init__" and inspect.isfunction(value) and kind is not dibs.Task:  # only dibs makes tasks
                 yield from _function(name, value)
-            elif not member.startswith("_"):
+            elif not member.startswith("_") and hasattr(kind, member):
                 yield f"name {name}.{member}"
                 if inspect.isfunction(value):
                     yield from _function(f"{name}.{member}", value)

@@ -36,6 +36,7 @@ R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+@habits.explain_attributes(habits.APP_ATTRIBUTES)
 class Dibs:
     """A registry of tasks and consumers that share a broker. Share it between threads; a fork is fine.
 
@@ -82,12 +83,6 @@ class Dibs:
         self.tracing: Tracing | None = None
         self._starts: list[Callable[[], Any]] = []
         self._stops: list[Callable[[], Any]] = []
-
-    if not TYPE_CHECKING:  # type checkers would accept every attribute
-
-        def __getattr__(self, name: str) -> Any:
-            """Name the dibs way for a method of another queue."""
-            return habits.explain_attribute(self, name, habits.APP_ATTRIBUTES)
 
     # Registering
 

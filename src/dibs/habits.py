@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, NoReturn, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -63,11 +63,29 @@ def advise(keywords: Iterable[str]) -> str:
     return "".join(f" Instead of {name}=, use {way}." for name in keywords if (way := _find(name, _OPTIONS)))
 
 
-def explain_attribute(owner: object, name: str, advice: Advice) -> Any:
-    """Finish a `__getattr__`: raise `AttributeError`, with the replacement if there is one."""
-    if way := _find(name, advice):
-        raise AttributeError(f"{type(owner).__name__!r} object has no attribute {name!r}. In dibs, use {way}.")
-    return object.__getattribute__(owner, name)
+def explain_attributes(advice: Advice) -> Callable[[R], R]:
+    """Make a class name the replacement of these missing attributes. `__getattr__` would slow down all others."""
+
+    def decorate(kind: Any) -> Any:
+        missing = {name: way for names, way in advice.items() for name in names.split()}
+        for name, way in missing.items():
+            setattr(kind, name, _Missing(f"{kind.__name__!r} object has no attribute {name!r}. In dibs, use {way}."))
+        kind.__dir__ = lambda self: [
+            name for name in object.__dir__(self) if name not in missing or hasattr(self, name)
+        ]
+        return kind
+
+    return decorate
+
+
+class _Missing:
+    """An attribute that raises `AttributeError` unless the program sets it."""
+
+    def __init__(self, message: str) -> None:
+        self._message = message
+
+    def __get__(self, instance: object, owner: type | None = None) -> NoReturn:
+        raise AttributeError(self._message)
 
 
 def explain_options(method: Callable[P, R]) -> Callable[P, R]:

@@ -62,6 +62,7 @@ class Source(Protocol):
         ...
 
 
+@habits.explain_attributes(habits.JOB_ATTRIBUTES)
 class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
     """One call of a task that was handed over. `R_co` is what the task returns.
 
@@ -88,12 +89,6 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
     def __repr__(self) -> str:
         """Never shows the arguments."""
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
-
-    if not TYPE_CHECKING:  # type checkers would accept every attribute
-
-        def __getattr__(self, name: str) -> Any:
-            """Name the dibs way for a method of another queue."""
-            return habits.explain_attribute(self, name, habits.JOB_ATTRIBUTES)
 
     def status(self) -> Status:
         """Return where it is in its life: "delayed", "ready", "running", "done", "dead" or "cancelled".

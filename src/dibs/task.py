@@ -153,6 +153,7 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, (int, float))
 
 
+@habits.explain_attributes(habits.TASK_ATTRIBUTES)
 class Task(Generic[P, C, R]):
     """A registered function. Calling it calls the function; `enqueue` hands the call over."""
 
@@ -191,12 +192,6 @@ class Task(Generic[P, C, R]):
     def __repr__(self) -> str:
         """Name the task and its queue."""
         return f"<Task {self.name} queue={self.options.queue}>"
-
-    if not TYPE_CHECKING:  # type checkers would accept every attribute
-
-        def __getattr__(self, name: str) -> Any:
-            """Name the dibs way for a method of another queue."""
-            return habits.explain_attribute(self, name, habits.TASK_ATTRIBUTES)
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared[R]:
         """Check and encode a call without handing it over: for `enqueue_many` and `enqueue_in`.
