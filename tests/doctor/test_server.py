@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import socket
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -385,6 +386,8 @@ def test_where_there_is_no_management_api_that_is_said(rabbit: RabbitWorld) -> N
 def test_a_server_that_does_not_answer_is_an_error(tmp_path: Path) -> None:
     from dibs.errors import BrokerUnavailable
 
-    broker = connect("amqp://127.0.0.1:1/", handover_timeout=1.0, may_declare=False)
-    with closing(broker), pytest.raises(BrokerUnavailable):
-        broker.examine()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        broker = connect(f"amqp://127.0.0.1:{closed.getsockname()[1]}/", handover_timeout=1.0, may_declare=False)
+        with closing(broker), pytest.raises(BrokerUnavailable):
+            broker.examine()

@@ -57,6 +57,7 @@ def test_three_workers_share_the_messages(shared_world: World, workers: list[Wor
     until(lambda: sum(map(done, workers)) == len(TEXTS))
 
     assert sorted(text for worker in workers for text in received(worker)) == sorted(TEXTS)
+    assert all(received(worker) for worker in workers)
     send(shared_world, *["Mumbai" + "." * 600] * 3)
     until(lambda: all("started Mumbai" in worker.log for worker in workers))  # all three at once
 
