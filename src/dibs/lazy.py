@@ -158,7 +158,8 @@ def _deferred(result: Any) -> list[Any]:
         held = list(inspect.getgeneratorlocals(result).values())
     else:
         held = [value for _, value in _cells(result)]
-    return [value.func if type(value) is _Observed else value for value in (result, *held)]
+    values: list[Any] = [result, *held]
+    return [value.func if type(value) is _Observed else value for value in values]
 
 
 def _is_lazy(function: Any) -> bool:

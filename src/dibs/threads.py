@@ -29,8 +29,8 @@ _IDLE_TIMEOUT = 0.05
 
 async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that blocks, without blocking the event loop. It sees the caller's context variables."""
-    call = functools.partial(contextvars.copy_context().run, function, *args, **kwargs)
-    return await _pool(os.getpid()).run(call)
+    context = contextvars.copy_context()
+    return await _pool(os.getpid()).run(lambda: context.run(function, *args, **kwargs))
 
 
 @functools.cache

@@ -36,7 +36,7 @@ class Parser(argparse.ArgumentParser):
         self._may_intermix = False
         return super().add_subparsers(**settings)
 
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Parse the words, also if an option interrupts a list of arguments."""
         # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
