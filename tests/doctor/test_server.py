@@ -22,12 +22,15 @@ from dibs.outcome import Dead
 from tests.conformance.asking import a_run, life
 from tests.doctor.looking import found, look
 from tests.rabbit_node import Node
+from tests.rabbit_releases import RELEASE
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
 
 pytestmark = pytest.mark.releases
 
 QUEUES = [Queue(name="a")]
+#: One hour and seven days, as the server reports them.
+AGES = ("'1h'", "'7D'") if RELEASE.version < (4, 3) else ("'3600000'", "'604800000'")
 LEDGER = {
     "x-queue-type": "stream",
     "x-max-age": "7D",
@@ -206,7 +209,7 @@ def test_a_ledger_that_is_gone_is_told_and_not_made(rabbit: RabbitWorld) -> None
     [
         ("dibs.ledger", {}, "problem", ("of type classic",)),
         ("dibs.control", QUORUM, "problem", ("of type quorum",)),
-        ("dibs.ledger", LEDGER | {"x-max-age": "1h"}, "warning", ("x-max-age", "'1h'", "'7D'")),
+        ("dibs.ledger", LEDGER | {"x-max-age": "1h"}, "warning", ("x-max-age", *AGES)),
         ("dibs.ledger", {"x-queue-type": "stream"}, "warning", ("x-max-length-bytes", "'none'", "'5000000000'")),
         ("dibs.control", LEDGER, "warning", ("'5000000000'", "'none'")),
     ],
