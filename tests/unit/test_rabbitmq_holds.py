@@ -257,6 +257,24 @@ def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
     consumer.settle([(held, Done()), (again, Done())])
 
 
+def test_a_channel_that_closes_over_a_delivery_during_a_request_is_not_a_bad_queue(world, monkeypatch, caplog):
+    consume, broken = feed.Feed._consume, []
+
+    async def consume_after_a_bad_acknowledgement(self, channel, tag):
+        if not broken:
+            broken.append(channel)
+            channel.raw.basic_ack(10**6)
+        await consume(self, channel, tag)
+
+    monkeypatch.setattr(feed.Feed, "_consume", consume_after_a_bad_acknowledgement)
+    broker = world.open()
+    broker.send([job("a")])
+
+    assert len(receive(broker.consume(["a"], limit=1), 1)) == 1
+    assert "closed a consumer's channel" in caplog.text
+    assert "it is skipped" not in caplog.text
+
+
 def test_a_replay_is_not_taken_for_what_was_lost(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a")])

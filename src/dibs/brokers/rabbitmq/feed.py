@@ -36,6 +36,7 @@ _ANSWER_TIMEOUT = 5.0
 _TRIAL_TIMEOUT = 20.0
 #: Seconds between checks whether a useless channel or connection can be closed.
 _CLOSE_INTERVAL = 0.25
+_CLOSED = "The server closed a consumer's channel and will redeliver its jobs. queue=%s error=%s"
 
 
 class Receiver(Protocol):
@@ -157,7 +158,10 @@ class Feed:
                 if not self._is_classic and "x-consumer-timeout" in faults.text_of(error):
                     self._is_classic = True
                     continue
-                self.fail(error)
+                if self._is_timed_out or "unknown delivery tag" in faults.text_of(error):
+                    _log.warning(_CLOSED, self.queue, error)  # a delivery caused it, not the pending request
+                else:
+                    self.fail(error)
             if not self._is_timed_out:
                 await asyncio.sleep(self._pause * random.uniform(0.5, 1.0))  # spreads the retries of many workers
                 self._pause = min(2 * self._pause, _LONGEST_PAUSE)
@@ -225,8 +229,7 @@ class Feed:
             else:
                 await self._has_work.wait()
         if channel.connection.is_open:
-            text = "The server closed a consumer's channel and will redeliver its jobs. queue=%s error=%s"
-            _log.warning(text, self.queue, channel.reason)
+            _log.warning(_CLOSED, self.queue, channel.reason)
 
     async def _subscribe(self, channel: Channel, arrivals: Arrivals, prefetch: int) -> None:
         """Add a consumer, because the prefetch of an existing one cannot be changed."""
