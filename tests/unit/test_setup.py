@@ -13,7 +13,7 @@ PINNED = Path(__file__).parents[2] / "tools" / "constraints.txt"
 
 def test_the_oldest_python_that_dibs_takes_is_bound_to_no_release_that_refuses_it() -> None:
     pinned = {line.name: line.marker for line in map(Requirement, PINNED.read_text().splitlines())}
-    needed = {found.name: found.metadata["Requires-Python"] or "" for found in importlib.metadata.distributions()}
+    needed = {found.name: found.metadata.get("Requires-Python", "") for found in importlib.metadata.distributions()}
 
     assert "pytest" in pinned.keys() & needed.keys()
     assert [
