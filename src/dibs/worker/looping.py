@@ -90,6 +90,8 @@ class _Loop:
         self._serving = asyncio.current_task()
         if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
             self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
+            # Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
+            vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
         self._executor.isolation.save()
         self._line.on_cancel = self._cancel
         self._loop.add_reader(self._line.fileno(), self._read)
