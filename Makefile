@@ -10,8 +10,8 @@ BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has RabbitMQ servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-MANY := --durations=10 -n 5 --dist loadfile --no-loadscope-reorder
-QUICK := -q -n 3 --dist worksteal --quick
+MANY := --durations=10 -n 6 --dist loadfile --no-loadscope-reorder
+QUICK := -q -n 4 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 MISSING := .releases/missing
 

@@ -29,7 +29,7 @@ _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
 _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_available_override_value = 4GB\n"
 #: Several nodes share a machine. By default each would bind its busiest thread to the same core.
-_SMALL_VM = "+S 1:1 +stbt u +P 65536"
+_SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536"
 #: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
 _MOST_QUEUES = 150
 #: Each test process has ports of its own, so that none takes the port of a node that is down for a moment.

@@ -58,8 +58,9 @@ def is_idle_while_full(consumer: Consumer, *, within: float = 0.2) -> bool:
 
 def until(condition: Callable[[], bool], *, within: float = PATIENCE) -> None:
     """Wait for a condition that another process or thread makes true."""
-    deadline = time.monotonic() + within
+    start = time.monotonic()
     while not condition():
-        if time.monotonic() > deadline:
+        waited = time.monotonic() - start
+        if waited > within:
             raise AssertionError(f"not true within {within} s: {condition}")
-        time.sleep(0.01)
+        time.sleep(min(0.01 + waited / 20, 0.1))  # many conditions ask a server, which takes CPU from other tests
