@@ -61,9 +61,11 @@ class RabbitWorld:
             messages = channel.consume(self.stored(stream), arguments=arguments, inactivity_timeout=quiet)
             for method, _, body in messages:
                 if method is None or method.delivery_tag is None or body is None:
-                    return found
+                    break
                 found += entries.decode(body)
                 channel.basic_ack(method.delivery_tag)
+            # pika rejects an entry that arrives while it closes, and a stream answers that by closing the connection.
+            channel._impl.basic_reject = lambda *_, **__: None
         return found
 
     def exists(self, queue: str) -> bool:
