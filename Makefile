@@ -10,9 +10,10 @@ BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has RabbitMQ servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-MANY := --durations=10 -n 6 --dist loadfile --no-loadscope-reorder
+MANY := --durations=10 -n 5 --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 4 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
+CLUSTER := tests/crash/test_rabbit_cluster.py
 MISSING := .releases/missing
 
 # Runs tests ($2) on a release of RabbitMQ ($1). A release that cannot be installed is named at the end.
@@ -35,7 +36,7 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 	$(PYTEST) $(QUICK) $(ARGS)
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
-	$(PYTEST) $(MANY) --ignore tests/compat $(ARGS)
+	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore $(CLUSTER) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Run this version beside the released one
 	@tools/releases dibs
@@ -46,7 +47,8 @@ test-python: ## Run the quick tests on the newest Python and SQLite (needs micro
 	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
 	.releases/$(NEWEST_PYTHON)/bin/python -m pytest $(QUICK) $(ARGS)
 
-test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (needs micromamba) and the newest (needs root)
+test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
+	$(PYTEST) $(CLUSTER)
 	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,4.2,-m "rabbitmq and releases")
 	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)")
@@ -61,6 +63,7 @@ lint: $(VENV)/.installed-dev ## Check format and style
 types: $(VENV)/.installed-dev ## Check types with mypy (strict) and pyright
 	$(BIN)/mypy
 	$(BIN)/pyright --pythonpath $(BIN)/python
+	$(PYTEST) -q tests/types
 
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html

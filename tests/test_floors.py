@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -110,8 +111,13 @@ def imports_of(module: str, path: Path) -> Iterator[Import]:
             yield Import(module, imported, node.lineno, id(node) in for_types)
 
 
-IMPORTS = [found for name, path in MODULES.items() for found in imports_of(name, path)]
-INNER = [found for found in IMPORTS if found.imported.partition(".")[0] == "dibs"]
+@functools.cache
+def all_imports() -> list[Import]:
+    return [found for name, path in MODULES.items() for found in imports_of(name, path)]
+
+
+def inner_imports() -> list[Import]:
+    return [found for found in all_imports() if found.imported.partition(".")[0] == "dibs"]
 
 
 def belongs_to(module: str, package: str) -> bool:
@@ -135,7 +141,7 @@ def test_every_package_stands_on_a_floor() -> None:
 
 
 def test_imports_go_down() -> None:
-    wrong = [found for found in INNER if floor_of(found.importer) < floor_of(found.imported)]
+    wrong = [found for found in inner_imports() if floor_of(found.importer) < floor_of(found.imported)]
 
     assert not wrong, "\n".join(map(str, wrong))
 
@@ -143,7 +149,7 @@ def test_imports_go_down() -> None:
 def test_brokers_do_not_know_each_other() -> None:
     wrong = [
         found
-        for found in INNER
+        for found in inner_imports()
         if floor_of(found.importer) == floor_of(found.imported) == 2
         and place_of(found.importer) != place_of(found.imported)
     ]
@@ -153,7 +159,7 @@ def test_brokers_do_not_know_each_other() -> None:
 
 def test_there_is_no_cycle() -> None:
     graph: dict[str, set[str]] = {}
-    for found in INNER:
+    for found in inner_imports():
         # A package's __init__ runs before its modules and imports them: that is no cycle of theirs.
         if not found.is_for_types and not belongs_to(found.importer, found.imported):
             graph.setdefault(found.importer, set()).add(found.imported)
@@ -168,7 +174,7 @@ def test_there_is_no_cycle() -> None:
 def test_a_driver_is_imported_by_its_broker_alone() -> None:
     wrong = [
         found
-        for found in IMPORTS
+        for found in all_imports()
         for driver, homes in DRIVERS.items()
         if belongs_to(found.imported, driver)
         and not any(belongs_to(found.importer, home) for home in homes)
@@ -182,7 +188,7 @@ def test_nothing_else_comes_from_outside() -> None:
     import sys
 
     known = sys.stdlib_module_names | EVERYWHERE | DRIVERS.keys() | {"dibs", "annotationlib"}  # Python 3.14
-    wrong = [found for found in IMPORTS if found.imported.partition(".")[0] not in known]
+    wrong = [found for found in all_imports() if found.imported.partition(".")[0] not in known]
 
     assert not wrong, "\n".join(map(str, wrong))
 
