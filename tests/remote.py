@@ -9,10 +9,10 @@ from typing import Any
 
 import msgspec
 
-from dibs.broker import Consumer
 from dibs.brokers import connect
+from dibs.brokers.contract import Consumer
 from dibs.errors import ReceiptLost
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Outcome
 from tests.waiting import PATIENCE, receive
 

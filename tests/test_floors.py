@@ -16,10 +16,12 @@ SOURCE = Path(__file__).parent.parent / "src"
 #: The floor of each module, or of everything in a package. The longest name that fits counts.
 #: The other modules of the package root are on floor 0.
 FLOORS = {
-    "dibs.function": 1,
+    "dibs.model": 0,
+    "dibs.text": 0,
+    "dibs.process": 0,
+    "dibs.functions": 1,
     "dibs.ledger": 1,
-    "dibs.facts": 1,
-    "dibs.broker": 1,
+    "dibs.brokers.contract": 1,
     "dibs.moving.ends": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.sqlite": 2,
@@ -27,18 +29,13 @@ FLOORS = {
     "dibs.brokers": 3,
     "dibs.metrics": 3,
     "dibs.job": 3,
-    "dibs.unserved": 3,
-    "dibs.queues": 3,
-    "dibs.connection": 3,
+    "dibs.client": 3,
     "dibs.task": 3,
     "dibs.listener": 3,
-    "dibs.lifespan": 3,
+    "dibs.execution": 4,
     "dibs.moving": 4,
-    "dibs.run": 4,
-    "dibs.drain": 4,
     "dibs.app": 4,
     "dibs.otel": 4,
-    "dibs.loading": 4,
     "dibs.worker": 5,
     "dibs.trial": 5,
     "dibs.dashboard": 6,
@@ -100,7 +97,7 @@ def imports_of(module: str, path: Path) -> Iterator[Import]:
             case ast.Import(names=names):
                 found = [alias.name for alias in names]
             case ast.ImportFrom(module=source, names=names, level=0):
-                # `from dibs import codec` imports dibs.codec; `from dibs.codec import encode` a thing in it
+                # `from dibs import app` imports a module; `from dibs.app import Dibs` a name in it
                 full = [f"{source}.{alias.name}" for alias in names]
                 found = [name if name in MODULES else source or "" for name in full]
             case ast.ImportFrom():

@@ -13,7 +13,7 @@ import pytest
 
 import dibs
 from dibs import errors
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from tests.interface import interface
 
 DOCS = Path(__file__).parent.parent / "docs" / "reference"

@@ -6,8 +6,8 @@ import select
 import time
 from collections.abc import Callable
 
-from dibs.broker import Consumer
-from dibs.message import Delivery, Message, new_id
+from dibs.brokers.contract import Consumer
+from dibs.model.message import Delivery, Message, new_id
 
 #: Seconds after which a condition that should come true at once is given up.
 PATIENCE = 60.0

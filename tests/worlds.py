@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.brokers.memory import MemoryBroker
 
 

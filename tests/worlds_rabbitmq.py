@@ -11,8 +11,8 @@ import pika
 import pika.exceptions
 from pika.adapters.blocking_connection import BlockingChannel
 
-from dibs.broker import Broker, Consumer
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Consumer
 from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.ledger import entries

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from bench import job
 from dibs import Dibs
-from dibs.message import DEFAULT_KEEP
+from dibs.model.message import DEFAULT_KEEP
 
 _URL = os.environ["BENCH_URL"]
 _OPTIONS = os.environ.get("BENCH_URL_OPTIONS", "")

@@ -1,7 +1,6 @@
 """dibs: a work queue for Python that keeps its promises."""
 
 from dibs.app import Dibs
-from dibs.backoff import Backoff
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
     AccessRefused,
@@ -35,8 +34,21 @@ from dibs.errors import (
 )
 from dibs.job import Job, Prepared
 from dibs.ledger.life import JobInfo, Progress, RunInfo
-from dibs.message import Message
-from dibs.outcome import Bury, Cancelled, Dead, Done, JobCancelled, JobTimeout, Outcome, Released, Retry, RetryIn, Run
+from dibs.model.backoff import Backoff
+from dibs.model.message import Message
+from dibs.outcome import (
+    Bury,
+    Cancelled,
+    Dead,
+    Done,
+    JobCancelled,
+    JobTimeout,
+    Outcome,
+    Released,
+    Retry,
+    RetryIn,
+    Run,
+)
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 

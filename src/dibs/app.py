@@ -12,20 +12,21 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
-from dibs import codec, habits, limits, notices
-from dibs.backoff import Backoff
-from dibs.broker import Broker, Queue
-from dibs.commands import command
-from dibs.connection import Connection
+from dibs.brokers.contract import Broker, Queue
+from dibs.client.connection import Connection
+from dibs.client.queues import Queues, QueueType
 from dibs.current import ON_ENQUEUE
 from dibs.errors import BadOption, BadTask, UnknownTask
+from dibs.functions.module import find_app
 from dibs.job import Job, Prepared, messages_of
 from dibs.listener import Listener, make_listener
-from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message
-from dibs.module import find_app
-from dibs.names import check_id, check_queue_name, warn_if_too_long
-from dibs.queues import Queues, QueueType
+from dibs.model import codec, limits
+from dibs.model.backoff import Backoff
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message
+from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.task import AnyTask, ErrorKinds, Options, Policy, Task, TaskDecorator, make_task
+from dibs.text import habits, notices
+from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.otel import Tracing
@@ -360,9 +361,9 @@ class Dibs:
         Delayed jobs and retries that wait for their backoff are left alone. `on_start` and `on_stop` hooks run
         around it. Inside a running event loop it works in a thread of its own, so async tasks can run.
         """
-        from dibs.drain import drain  # noqa: PLC0415 -- a producer needs nothing of what these import
-        from dibs.lifespan import Lifespan  # noqa: PLC0415
-        from dibs.run import make_runner  # noqa: PLC0415
+        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer needs nothing of what these import
+        from dibs.execution.lifespan import Lifespan  # noqa: PLC0415
+        from dibs.execution.run import make_runner  # noqa: PLC0415
 
         if not self.queue_names:
             return []
@@ -432,7 +433,7 @@ class Dibs:
             self.tracing.send(messages, send)
 
     def _register(self, function: Callable[..., Any], name: str | None, options: Options, policy: Policy) -> AnyTask:
-        from dibs.function import is_interactive  # noqa: PLC0415 -- see there
+        from dibs.functions.function import is_interactive  # noqa: PLC0415 -- see there
 
         task = make_task(function, name, options=options, policy=policy, hand_over=self._hand_over)
         if (other := self._tasks.get(task.name)) is not None:
@@ -445,7 +446,7 @@ class Dibs:
 
 
 def _add_hook(hook: F, hooks: list[Callable[[], Any]]) -> F:
-    from dibs.lifespan import check_hook  # noqa: PLC0415 -- like `dibs.function`, it takes `inspect`
+    from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- like `dibs.functions.function`, it takes `inspect`
 
     check_hook(hook)
     hooks.append(hook)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from dibs.errors import BadOption, UsageError
-from dibs.message import Message
+from dibs.model.message import Message
 
 if TYPE_CHECKING:
     from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little

@@ -37,10 +37,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
-from dibs.raised import raised_in
+from dibs.model.raised import raised_in
 
 if TYPE_CHECKING:
-    from dibs.message import Delivery
+    from dibs.model.message import Delivery
 
 
 class DibsError(Exception):

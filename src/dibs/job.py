@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, asse
 
 import msgspec
 
-from dibs import habits, unserved
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
+from dibs.client import unserved
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
@@ -30,8 +30,9 @@ from dibs.errors import (
     UsageError,
 )
 from dibs.ledger.life import Ending, JobInfo, Status
-from dibs.message import Message
-from dibs.threads import in_thread
+from dibs.model.message import Message
+from dibs.process.threads import in_thread
+from dibs.text import habits
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

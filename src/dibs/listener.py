@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.task import Options, Policy
 
 
@@ -27,7 +27,7 @@ def make_listener(function: Callable[[Message], Any], policy: Policy, options: O
     Raises:
         BadTask: it can't be one.
     """
-    from dibs.function import check_function, is_async  # noqa: PLC0415 -- see there
+    from dibs.functions.function import check_function, is_async  # noqa: PLC0415 -- see there
 
     check_function(function)
     return Listener(function, policy, options, is_async(function))

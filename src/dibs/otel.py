@@ -22,11 +22,11 @@ from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, Statu
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from dibs.app import Dibs
-from dibs.exits import is_success
-from dibs.message import Message
+from dibs.execution.exits import is_success
+from dibs.execution.run import Call
+from dibs.model.message import Message
+from dibs.model.url import PORTS, parse
 from dibs.outcome import Retry
-from dibs.run import Call
-from dibs.url import PORTS, parse
 
 #: dibs' entry in `tracestate`: the span of the run before this one.
 _OWN = "dibs"

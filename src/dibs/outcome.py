@@ -11,7 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.message import LONGEST_DELAY, Message
+from dibs.model.message import LONGEST_DELAY, Message
 
 #: Why a message was set aside. `crashed` and `expired` are dibs' judgement, `buried` the task's own.
 Reason = Literal[

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, ov
 import msgspec
 from msgspec.structs import replace
 
-from dibs import habits, notices
-from dibs.backoff import Backoff
 from dibs.errors import BadOption
 from dibs.job import Job, Prepared
-from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
-from dibs.names import check_id, check_queue_name, check_task_name
+from dibs.model.backoff import Backoff
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
+from dibs.model.names import check_id, check_queue_name, check_task_name
 from dibs.outcome import JobTimeout
-from dibs.threads import in_thread
+from dibs.process.threads import in_thread
+from dibs.text import habits, notices
 
 if TYPE_CHECKING:
-    from dibs.function import Signature
+    from dibs.functions.function import Signature
 
 P = ParamSpec("P")
 #: What a call returns: for a coroutine function the coroutine.
@@ -280,7 +280,7 @@ def make_task(
         BadTask: it can't be one.
         BadName: the name is out of bounds.
     """
-    from dibs.function import Signature, check_function, is_async, task_name  # noqa: PLC0415 -- see there
+    from dibs.functions.function import Signature, check_function, is_async, task_name  # noqa: PLC0415 -- see there
 
     check_function(function)
     chosen = check_task_name(task_name(function) if name is None else name)

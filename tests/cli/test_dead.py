@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import Dead
 from tests.cli.conftest import DIBS, Shell
 

@@ -1,6 +1,6 @@
 """`dibs dead` suggests the nearest queue on a broker that cannot list its queues."""
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 
 
 def test_a_mistyped_queue_gets_the_apps_nearest_queue_on_rabbitmq(shell, rabbit_node):

@@ -16,7 +16,7 @@ import pytest
 
 from dibs.cli.jobs import _follow
 from dibs.ledger.life import JobInfo, JobSelection, Page
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
 from tests.waiting import until
 

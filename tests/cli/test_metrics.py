@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy
 from dibs.worker import health
 from dibs.worker.frames import Ready

@@ -7,8 +7,8 @@ from contextlib import closing
 import pika
 import pytest
 
-from dibs.broker import Queue
-from dibs.message import new_id
+from dibs.brokers.contract import Queue
+from dibs.model.message import new_id
 from tests.cli.conftest import Shell
 from tests.rabbit_node import Node
 from tests.waiting import until

@@ -13,7 +13,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers import connect
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
 from tests.waiting import receive, until
 from tests.workers import Worker

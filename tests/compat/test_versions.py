@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.evidence import events
 from tests.waiting import until
 from tests.workers import ROOT, Worker

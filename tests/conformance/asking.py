@@ -6,10 +6,10 @@ import select
 import time
 from collections.abc import Callable, Sequence
 
-from dibs.broker import Broker, Consumer
+from dibs.brokers.contract import Broker, Consumer
 from dibs.ledger.life import JobInfo, JobSelection
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Run
 from tests.waiting import PATIENCE, receive, until
 

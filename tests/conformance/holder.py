@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dibs.broker import Consumer
-from dibs.message import Delivery
+from dibs.brokers.contract import Consumer
+from dibs.model.message import Delivery
 from tests.remote import RemoteConsumer
 from tests.waiting import receive
 

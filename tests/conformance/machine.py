@@ -13,11 +13,11 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from dibs.broker import Broker, Consumer, Queue, State
+from dibs.brokers.contract import Broker, Consumer, Queue, State
 from dibs.errors import DibsError, JobExists, ReceiptLost, UsageError
-from dibs.message import Delivery, Message, new_id, now_ms
+from dibs.model.message import Delivery, Message, new_id, now_ms
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
-from dibs.selection import EVERY, Selection
 from tests.conformance.holder import Holder
 from tests.conformance.model import Job, Model, Place
 from tests.remote import RemoteConsumer

@@ -1,4 +1,4 @@
-"""What should be where: the state diagram of `dibs.broker`, followed job by job.
+"""What should be where: the state diagram of `dibs.brokers.contract`, followed job by job.
 
 Jobs are told apart by their bodies: where a broker can't refuse duplicates, an id may be there twice.
 """
@@ -11,8 +11,8 @@ from enum import Enum, auto
 
 import msgspec
 
-from dibs.broker import Capabilities
-from dibs.message import Delivery, Message, now_ms
+from dibs.brokers.contract import Capabilities
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import ReceiptLost
-from dibs.message import new_id, now_ms
+from dibs.model.message import new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, cancel_what_is_asked, life, see_cancelled, status
 from tests.remote import RemoteConsumer

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from dibs.broker import Broker, Queue, QueueInfo
+from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.errors import UsageError
-from dibs.message import new_id
+from dibs.model.message import new_id
 from dibs.outcome import Dead
 from tests.waiting import job, receive, receive_exactly, until
 from tests.worlds import World

@@ -3,8 +3,8 @@
 import traceback
 
 from dibs.cli.letters import summarize
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
-from dibs.selection import EVERY, Selection
 from tests.conformance.test_ledger import take
 from tests.waiting import job, until
 

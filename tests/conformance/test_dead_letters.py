@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import UnknownQueue
-from dibs.message import now_ms
+from dibs.model.message import now_ms
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, Done, Reason
-from dibs.selection import EVERY, Selection
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds import World
 

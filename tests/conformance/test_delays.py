@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Done
 from tests.waiting import job, receive, receive_nothing, until
 from tests.worlds import World

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from dibs.errors import JobExists
-from dibs.message import Message
+from dibs.model.message import Message
 from tests.waiting import job, receive, receive_exactly
 from tests.worlds import World
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.broker import Broker, Consumer
+from dibs.brokers.contract import Broker, Consumer
 from dibs.errors import ReceiptLost
 from dibs.ledger.life import BODY_BYTES, JobSelection, Note, Progress, Status, body_note
-from dibs.message import Delivery, Message, new_id, now_ms
+from dibs.model.message import Delivery, Message, new_id, now_ms
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
-from dibs.selection import EVERY, Selection
 from tests.conformance.asking import a_run, life, listed, snapshot, status
 from tests.waiting import PATIENCE, job, receive, until
 from tests.worlds import World

@@ -1,4 +1,4 @@
-"""Any order of calls, on any broker, leads where the state diagram of `dibs.broker` leads (P2, P3, P6).
+"""Any order of calls, on any broker, leads where the state diagram of `dibs.brokers.contract` leads (P2, P3, P6).
 
 Every broker, the one in memory among them, is held against one model. The one in memory could not be the model:
 which job is handed out next is the broker's choice, and it can't be told to make another one's.

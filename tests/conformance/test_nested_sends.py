@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from dibs.broker import Queue
+from dibs.brokers.contract import Queue
 from dibs.errors import BrokerBusy
 from tests.waiting import job, until
 

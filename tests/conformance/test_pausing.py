@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dibs.broker import Broker, Consumer
+from dibs.brokers.contract import Broker, Consumer
 from dibs.outcome import Done
 from tests.conformance.asking import status
 from tests.waiting import PATIENCE, job, receive, receive_nothing, until

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dibs import Dibs, Job, JobFailed, ResultCancelled, ResultPending, UnknownJob
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.worlds import World
 
 #: Another program: it knows no task.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import ReceiptLost
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
 from tests.waiting import is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds import World

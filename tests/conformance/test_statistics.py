@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.ledger.statistics import MINUTE, Minute, PastRun
-from dibs.message import Message, now_ms
+from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 from tests.conformance.asking import a_run
 from tests.waiting import job, receive, until

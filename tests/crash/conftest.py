@@ -10,7 +10,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.ledger.life import JobInfo, Status
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.crash import plain_tasks, tasks
 from tests.evidence import Event, events
 from tests.waiting import PATIENCE, until

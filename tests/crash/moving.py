@@ -14,9 +14,9 @@ from pathlib import Path
 from types import TracebackType
 
 from dibs import Dibs
-from dibs.broker import Broker
 from dibs.brokers import connect
-from dibs.message import new_id
+from dibs.brokers.contract import Broker
+from dibs.model.message import new_id
 from dibs.moving.ends import Piece
 from dibs.moving.mover import Mover
 from tests.crash import tasks

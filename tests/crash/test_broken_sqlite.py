@@ -21,7 +21,7 @@ import pytest
 from dibs.brokers.sqlite import SqliteBroker
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.ledger.tables import SCHEMA_VERSION
-from dibs.message import Message
+from dibs.model.message import Message
 from tests.crash.conftest import Stage
 from tests.rooted import as_root
 from tests.waiting import until

@@ -20,7 +20,7 @@ from dibs import Dibs
 from dibs.chaos.crew import Crew
 from dibs.chaos.tasks import NAMESPACE, PLAIN
 from dibs.errors import DibsError
-from dibs.selection import EVERY
+from dibs.model.selection import EVERY
 from tests.rabbit_node import Node
 from tests.waiting import until
 

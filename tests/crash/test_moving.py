@@ -17,10 +17,10 @@ import msgspec
 import pika
 import pytest
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.channel import Channel
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable, UnknownQueue, UsageError
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.moving.mover import Mover
 from dibs.moving.tally import Tally
 from dibs.outcome import Dead, DeadLetter, Done, Released

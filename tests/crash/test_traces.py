@@ -11,7 +11,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from dibs import Dibs
-from dibs.message import new_id
+from dibs.model.message import new_id
 from dibs.otel import instrument
 from tests.crash import traced_tasks
 from tests.waiting import until

@@ -13,7 +13,7 @@ import msgspec
 from playwright.sync_api import sync_playwright
 
 from dibs import Dibs
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.dashboard.access import Access
 from dibs.dashboard.gate import Cookies
 from dibs.dashboard.site import Site
@@ -21,7 +21,7 @@ from dibs.dashboard.source import Board, Source
 from dibs.ledger.life import JobInfo, Progress, RunInfo
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from tests.dashboard.conftest import FLAGS
 from tests.dashboard.looking import Mode, eye
 from tests.dashboard.serving import serving

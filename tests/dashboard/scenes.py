@@ -6,10 +6,10 @@ import json
 from typing import Any
 
 from dibs import Dibs
-from dibs.broker import Consumer
+from dibs.brokers.contract import Consumer
 from dibs.ledger.life import Note, Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
-from dibs.message import Delivery, Message, new_id, now_ms
+from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
 
 #: What nobody's page may obey.

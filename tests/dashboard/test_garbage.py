@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from dibs import Dibs
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
 from tests.dashboard.test_access import token_of

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Browser, CDPSession
 
 from dibs.dashboard import source, watch
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served

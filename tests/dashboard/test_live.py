@@ -9,8 +9,8 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from dibs import BrokerUnavailable, Dibs
+from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done
-from dibs.selection import Selection
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, a_run, busy
 from tests.dashboard.serving import served

@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from dibs import Dibs
-from dibs.message import Message, new_id, now_ms
+from dibs.model.message import Message, new_id, now_ms
 from dibs.outcome import Dead, Done
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import TRACEBACK, a_run

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser
 
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Dead
 from tests.dashboard.looking import MODES, eye
 from tests.dashboard.scenes import ARABIC, IMAGE, SCRIPT, Scene, a_run, busy, hostile, snapshot

@@ -10,10 +10,10 @@ import pika
 from playwright.sync_api import Browser, expect
 
 from dibs import Dibs
-from dibs.broker import Queue
+from dibs.brokers.contract import Queue
 from dibs.dashboard.actions import ACTIONS, Form
 from dibs.dashboard.source import Source
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
 from tests.dashboard.test_live import TASKS

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dibs import BrokerUnavailable
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.dashboard import source as module
 from dibs.dashboard.source import Source
 from dibs.outcome import Done

@@ -6,8 +6,8 @@ from collections.abc import Collection, Sequence
 from contextlib import closing
 from importlib.metadata import version
 
-from dibs.broker import Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Queue
 from dibs.doctor.diagnosis import diagnose
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene, gather

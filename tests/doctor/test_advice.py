@@ -14,7 +14,7 @@ import pytest
 from dibs.brokers.rabbitmq.ledger import follower
 from dibs.cli.main import _parser
 from dibs.doctor import scene
-from dibs.message import new_id
+from dibs.model.message import new_id
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run
 from tests.doctor.test_everywhere import show

@@ -8,10 +8,10 @@ from importlib.metadata import version
 import msgspec
 import pytest
 
-from dibs.broker import Broker, Consumer, Queue
+from dibs.brokers.contract import Broker, Consumer, Queue
 from dibs.doctor.finding import Finding
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
 from tests.conformance.asking import a_run, life, snapshot, status
 from tests.doctor.looking import found, look

@@ -19,7 +19,7 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.sqlite import examination, filesystem
 from dibs.doctor.finding import Finding
-from dibs.url import of_file
+from dibs.model.url import of_file
 from tests.doctor.looking import found, look
 from tests.rooted import as_root
 from tests.waiting import job, receive, until

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
-from dibs.broker import Broker, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.rabbitmq.topology import ARGUMENTS, QUORUM
 from dibs.doctor.finding import Finding
-from dibs.message import new_id
+from dibs.model.message import new_id
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run, life
 from tests.doctor.looking import found, look

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dibs.text import amount
+from dibs.text.escaping import amount
 from dibs.top.cells import Line, plain, width_of
 from dibs.top.drawing import draw, share, snapshot
 from dibs.top.look import Look, Rates

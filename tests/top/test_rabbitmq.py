@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.cli.conftest import Shell
 from tests.rabbit_node import Node
 from tests.top.tmux import Tmux

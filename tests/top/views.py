@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.ledger.life import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
 from dibs.top.look import Failed, Look, Pace, Rates

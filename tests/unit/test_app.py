@@ -28,8 +28,8 @@ from dibs import (
     UnknownQueue,
     UsageError,
 )
-from dibs.broker import Broker, Queue
-from dibs.connection import ProcessLock
+from dibs.brokers.contract import Broker, Queue
+from dibs.client.connection import ProcessLock
 from tests.ids import stable
 
 

@@ -131,7 +131,7 @@ def test_each_parameter_gets_its_own_warning_also_in_a_coroutine(app):
 
 
 def test_values_of_a_precise_annotation_are_not_searched(app, monkeypatch):
-    monkeypatch.delattr("dibs.changes.find_change")
+    monkeypatch.delattr("dibs.functions.changes.find_change")
 
     assert echo_task(app, dict[int, list[dt.date]]).enqueue({1: [DAY]}).status() == "ready"
 

@@ -20,9 +20,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel, ConfigDict, Field, SecretStr
 
-from dibs import codec
 from dibs.errors import BadArguments, BadTask
-from dibs.function import Signature, Unreadable
+from dibs.functions.function import Signature, Unreadable
+from dibs.model import codec
 from tests.ids import stable
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ import subprocess
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dibs.commands import command, shell
+from dibs.text.commands import command, shell
 
 
 @given(st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\0")), min_size=1))

@@ -7,13 +7,13 @@ import os
 import msgspec
 import pytest
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.doctor.diagnosis import diagnose
 from dibs.doctor.finding import count
 from dibs.doctor.scene import Scene, gather
 from dibs.errors import BrokerBusy
-from dibs.facts import Facts, FileFacts, ManagementFacts, PolicyFacts, ServerFacts, StoreFacts
 from dibs.ledger.life import Backlog, JobInfo
+from dibs.model.facts import Facts, FileFacts, ManagementFacts, PolicyFacts, ServerFacts, StoreFacts
 from tests.top.views import worker
 
 NOW = 1_800_000_000_000

@@ -15,10 +15,11 @@ from typing import cast
 
 import pytest
 
-from dibs import BrokerError, Cancelled, Dead, Dibs, Done, Message, Outcome, Retry, RetryIn, drain
-from dibs.broker import Broker, Consumer, QueueInfo
+from dibs import BrokerError, Cancelled, Dead, Dibs, Done, Message, Outcome, Retry, RetryIn
+from dibs.brokers.contract import Broker, Consumer, QueueInfo
 from dibs.brokers.memory.consumer import MemoryConsumer
-from dibs.message import Delivery
+from dibs.execution import drain
+from dibs.model.message import Delivery
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -194,7 +195,7 @@ def test_what_a_job_sets_as_context_is_not_there_for_the_next_one(app: Dibs) -> 
 def test_a_job_that_waits_for_another_one_is_told_that_nobody_runs_it(
     app: Dibs, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
-    monkeypatch.setattr("dibs.run._PATIENCE", 0.01)
+    monkeypatch.setattr("dibs.execution.run._PATIENCE", 0.01)
     step = app.task(name="step")(lambda: "done")
     over = step.enqueue()
     app.drain()
@@ -285,7 +286,7 @@ def test_ctrl_c_inside_a_running_event_loop_ends_the_drain_after_the_job(
     app: Dibs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started, interrupted = threading.Event(), threading.Event()
-    monkeypatch.setattr("dibs.drain.Event", lambda: interrupted)
+    monkeypatch.setattr("dibs.execution.drain.Event", lambda: interrupted)
 
     @app.task(name="work")
     def work() -> None:

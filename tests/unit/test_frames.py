@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dibs.broker import Queue
+from dibs.brokers.contract import Queue
 from dibs.ledger.life import Note, Progress
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from dibs.worker.frames import (
     Began,

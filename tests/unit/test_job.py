@@ -33,7 +33,7 @@ from dibs import (
     UnknownJob,
     current_job,
 )
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.waiting import PATIENCE, until
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, RetryIn, Run
 from dibs.worker.jsonlog import JsonFormatter
 from dibs.worker.report import report

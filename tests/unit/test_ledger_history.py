@@ -11,7 +11,7 @@ import pytest
 from dibs.ledger import history, tables
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Run
 from tests.unit.query_plans import uses
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dibs import BadTask, Dibs
-from dibs.lifespan import Lifespan, finish
+from dibs.execution.lifespan import Lifespan, finish
 from tests.ids import stable
 
 Log = list[str]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dibs.errors import AppNotFound
-from dibs.loading import load_app
+from dibs.execution.loading import load_app
 from dibs.outcome import ERROR_BYTES
 
 

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dibs.errors import BadName
-from dibs.message import Message, new_id, now_ms
-from dibs.names import check_id, check_queue_name, check_task_name
+from dibs.model.message import Message, new_id, now_ms
+from dibs.model.names import check_id, check_queue_name, check_task_name
 
 
 @pytest.mark.parametrize("name", ["a", "eu.mail", "Grüße 1", "x" * 180, "deadline", "a.dead.b", "dibsy", "mydibs"])

@@ -7,12 +7,12 @@ import sys
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.ledger.snapshot import ExecutorInfo, Snapshot
-from dibs.message import Delivery, Message
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 
 

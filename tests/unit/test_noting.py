@@ -12,7 +12,7 @@ import pytest
 
 from dibs import BadOption, CurrentJob
 from dibs.ledger.life import Note, Progress
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
 from dibs.worker.alarms import Alarms
 from dibs.worker.child import Child

@@ -13,8 +13,8 @@ import pika
 import pytest
 from pika.channel import Channel as PikaChannel
 
-from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq import fields
 from dibs.brokers.rabbitmq.bell import Bell
 from dibs.brokers.rabbitmq.channel import Connection

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 import pika
 import pytest
 
-from dibs.broker import Broker, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.brokers.rabbitmq.walk import Walk
 from dibs.errors import BrokerBusy
+from dibs.model.selection import EVERY, Selection
+from dibs.model.url import parse
 from dibs.outcome import Dead
-from dibs.selection import EVERY, Selection
-from dibs.url import parse
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, receive, receive_exactly, until
 from tests.worlds_rabbitmq import RabbitWorld
@@ -99,7 +99,7 @@ def test_one_that_is_killed_while_it_changes_loses_nothing(world: RabbitWorld, v
     ids = lay(world, 3000)
     script = (
         "from dibs.brokers.rabbitmq.walk import Walk\n"
-        "from dibs.selection import Selection\n"
+        "from dibs.model.selection import Selection\n"
         f"broker = connect({world.url!r}, namespace={world.namespace!r})\n"
         "delete, count = Walk.delete, []\n"
         "def deadly(self, holds):\n"

@@ -8,11 +8,11 @@ from decimal import Decimal
 import pika
 import pytest
 
-from dibs.broker import Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.copier import Copier
 from dibs.errors import AccessRefused, BrokerBusy
-from dibs.selection import Selection
+from dibs.model.selection import Selection
 from tests.rabbit_releases import RELEASE
 from tests.unit.test_rabbitmq_dead import lay, open_empty, seen
 from tests.waiting import job, receive, until

@@ -17,8 +17,8 @@ from unittest import mock
 
 import pytest
 
-from dibs.broker import Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq import RabbitBroker, channel, link, login
 from dibs.brokers.rabbitmq.channel import Channel, Confirm
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
@@ -38,9 +38,9 @@ from dibs.errors import (
     MessageTooLarge,
     UsageError,
 )
-from dibs.message import new_id
+from dibs.model.message import new_id
+from dibs.model.url import parse
 from dibs.outcome import Dead, Done, RetryIn
-from dibs.url import parse
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.unit.test_rabbitmq_ledger import wait_for_confirms

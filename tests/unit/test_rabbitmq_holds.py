@@ -14,14 +14,14 @@ import msgspec
 import pika
 import pytest
 
-from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq import RabbitBroker, feed
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.hold import Hold
 from dibs.brokers.rabbitmq.returns import Returns
 from dibs.errors import ReceiptLost
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from dibs.worker.crashes import put_off
 from tests.proxy import Proxy

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken
 from dibs.ledger import tables
 from dibs.ledger.life import JobInfo
-from dibs.message import new_id, now_ms
+from dibs.model.message import new_id, now_ms
 from tests.histories import History
 from tests.indexes import content
 

@@ -16,8 +16,8 @@ import msgspec
 import pika
 import pytest
 
-from dibs.broker import Broker
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.channel import Connection
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
@@ -41,10 +41,10 @@ from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
 from dibs.brokers.rabbitmq.link import Link
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.life import Note, Progress
-from dibs.message import Delivery, Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.selection import EVERY
+from dibs.model.url import parse
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
-from dibs.selection import EVERY
-from dibs.url import parse
 from tests.conformance.asking import life, snapshot
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
@@ -724,7 +724,7 @@ def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> Non
         "import sys\n"
         "from dibs.brokers import connect\n"
         "from dibs.brokers.rabbitmq import publisher\n"
-        "from dibs.message import Message\n"
+        "from dibs.model.message import Message\n"
         "publisher._JOURNAL_TIMEOUT = 50\n"
         "broker = connect(sys.argv[1], namespace=sys.argv[2])\n"
         "broker.send([Message(body=b'{}', queue='a', id='the-one')])\n"
@@ -939,7 +939,7 @@ def test_a_cancel_means_a_job_whose_producers_clock_is_ahead(
 ) -> None:
     broker = world.open()
     ahead = now_ms() + 30_000
-    monkeypatch.setattr("dibs.message.now_ms", lambda: ahead)
+    monkeypatch.setattr("dibs.model.message.now_ms", lambda: ahead)
     message = job("a", enqueued=ahead)  # with an id by the same clock
     broker.send([message])
 

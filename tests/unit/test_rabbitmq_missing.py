@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 from pika.channel import Channel as PikaChannel
 
-from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq import feed
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.hold import Lane

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from dibs.broker import Broker
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries, index, ledger
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
@@ -25,7 +25,7 @@ from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
 from dibs.ledger.life import JobSelection
-from dibs.message import new_id, now_ms
+from dibs.model.message import new_id, now_ms
 from tests.histories import History
 from tests.indexes import content
 from tests.rabbit_node import Node

@@ -13,8 +13,8 @@ import pika
 import pytest
 from pika import exceptions
 
-from dibs.broker import Consumer, Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq import renewal
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.consumer import RabbitConsumer

@@ -10,8 +10,8 @@ import msgspec
 import pika.exceptions
 import pytest
 
-from dibs.broker import Broker
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.ledger import replies, roll
 from dibs.brokers.rabbitmq.ledger.roll import Roll

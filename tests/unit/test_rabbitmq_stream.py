@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.link import Link
 from dibs.errors import AccessRefused, BrokerError
-from dibs.url import parse
+from dibs.model.url import parse
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, until
 

@@ -7,8 +7,8 @@ import pika
 import pytest
 
 from dibs import Dibs
-from dibs.broker import Queue
 from dibs.brokers import connect
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq import probe, topology
 from dibs.errors import BrokerUnavailable, QueueMismatch
 from tests.waiting import job, receive, until

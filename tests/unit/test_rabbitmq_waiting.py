@@ -11,8 +11,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.broker import Broker
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.flight import Flight
 from dibs.brokers.rabbitmq.ledger import replies
@@ -21,9 +21,9 @@ from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.errors import DibsError, LedgerUnavailable
 from dibs.ledger.life import Ending
-from dibs.message import new_id, now_ms
+from dibs.model.message import new_id, now_ms
+from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn
-from dibs.selection import Selection
 from tests.conformance.asking import a_run
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, job, receive, until

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.rabbitmq import fields, plainform, wire
-from dibs.message import Message, new_id
+from dibs.model.message import Message, new_id
 from dibs.outcome import ERROR_BYTES
 
 MESSAGE = Message(id="id-1", body=b"{}", queue="q", task="t")
@@ -66,7 +66,7 @@ def test_when_it_was_handed_over_is_said_to_the_ms_where_the_id_may_have_been_us
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now = 1_700_000_000_005
-    monkeypatch.setattr("dibs.message.now_ms", lambda: now)
+    monkeypatch.setattr("dibs.model.message.now_ms", lambda: now)
     its_own = new_id()
 
     def read_back(job_id: str, enqueued: int) -> int | None:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
+from dibs.model.raised import gist, raised_in
 from dibs.outcome import ERROR_BYTES, clip_error
-from dibs.raised import gist, raised_in
 
 
 class Own(Exception):

@@ -11,7 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import cast
 
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.worker.frames import Start
 from dibs.worker.line import Line
 from dibs.worker.relay import Relay, Runner

@@ -7,7 +7,7 @@ import logging
 import msgspec
 import pytest
 
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, clip_error
 from dibs.worker.report import report
 

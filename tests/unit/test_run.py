@@ -26,10 +26,10 @@ from dibs import (
     UsageError,
     current_job,
 )
-from dibs.message import now_ms
+from dibs.execution.run import Call, Runner, Unwatched
+from dibs.model.message import now_ms
+from dibs.model.raised import raised_in
 from dibs.outcome import ERROR_BYTES, RESULT_BYTES
-from dibs.raised import raised_in
-from dibs.run import Call, Runner, Unwatched
 
 
 class Stage:
@@ -324,7 +324,7 @@ def test_an_error_text_has_the_tasks_frames_only(stage: Stage, make: Any) -> Non
 
     assert isinstance(outcome, Dead)
     assert "in work" in outcome.error
-    assert "dibs/run.py" not in outcome.error
+    assert "dibs/execution/run.py" not in outcome.error
 
 
 def test_an_error_text_is_clipped(stage: Stage) -> None:

@@ -7,7 +7,7 @@ from typing import cast
 
 from dibs.ledger.life import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.child import Child
 from dibs.worker.noting import Noting

@@ -9,7 +9,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.child import Child, Death
 from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, Returns

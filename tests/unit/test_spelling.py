@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.spelling import describe_unknown, full_task_name
+from dibs.text.spelling import describe_unknown, full_task_name
 
 KNOWN = {"shop.images.resize", "shop.send", "blog.send", "export", "shop.export"}
 

@@ -11,12 +11,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import JobExists
 from dibs.ledger.life import BODY_BYTES
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
+from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn
-from dibs.selection import EVERY
 from tests.waiting import job, receive
 from tests.worlds_sqlite import SqliteWorld
 

@@ -25,9 +25,9 @@ from dibs.brokers.sqlite import (
 from dibs.brokers.sqlite import consumer as consumers
 from dibs.errors import ReceiptLost
 from dibs.ledger import forgetting, tables
-from dibs.message import now_ms
+from dibs.model.message import now_ms
+from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn, Run
-from dibs.selection import Selection
 from tests.unit.query_plans import uses
 from tests.waiting import job, receive
 from tests.worlds_sqlite import SqliteWorld

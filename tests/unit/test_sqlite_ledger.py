@@ -19,7 +19,7 @@ from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.errors import BrokerUnavailable, JobExists
 from dibs.ledger import history
 from dibs.ledger.life import Ending, Note, Progress
-from dibs.message import new_id, now_ms
+from dibs.model.message import new_id, now_ms
 from dibs.outcome import Done, RetryIn, Run
 from tests.conformance.asking import a_run, listed, snapshot, status
 from tests.threadless import no_threads

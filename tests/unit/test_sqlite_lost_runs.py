@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Done
 from tests.conformance.asking import a_run
 from tests.waiting import job, receive

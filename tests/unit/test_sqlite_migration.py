@@ -15,7 +15,7 @@ from dibs.brokers.sqlite import migration
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import StoreGone, StoreUnusable
 from dibs.ledger.tables import SCHEMA_VERSION
-from dibs.message import DEFAULT_KEEP, now_ms
+from dibs.model.message import DEFAULT_KEEP, now_ms
 from dibs.outcome import Done
 from tests.conformance.asking import status
 from tests.waiting import job, receive

@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.sqlite import consumer as consuming
+from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, RetryIn
-from dibs.selection import EVERY
 from tests.conformance.asking import a_run
 from tests.waiting import job, receive
 from tests.worlds_sqlite import SqliteWorld

@@ -18,7 +18,7 @@ import pytest
 from starlette.background import BackgroundTask
 
 from dibs import Backoff, BadArguments, BadName, BadOption, BadTask, Dibs, UnknownQueue, UnknownTask
-from dibs.message import LONGEST_DELAY, now_ms
+from dibs.model.message import LONGEST_DELAY, now_ms
 from tests.ids import stable
 
 

@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 
-from dibs.threads import in_thread
+from dibs.process.threads import in_thread
 
 NAME = contextvars.ContextVar[str]("NAME")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs.text import trimmed
+from dibs.text.escaping import trimmed
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dibs import BrokerUnavailable, Dibs, ResultPending, unserved
+from dibs import BrokerUnavailable, Dibs, ResultPending
+from dibs.client import unserved
 from tests.waiting import until
 
 each_form = pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dibs.brokers import read
 from dibs.errors import BadURL
-from dibs.url import mask, of_file, parse
+from dibs.model.url import mask, of_file, parse
 
 SECRET = "s3cr3t"
 

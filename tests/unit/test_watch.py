@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import pytest
 
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Frame, Worn

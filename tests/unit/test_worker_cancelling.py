@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import cast
 
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
 from dibs.worker.cancelling import Cancelling, final
 from dibs.worker.child import Child, Death

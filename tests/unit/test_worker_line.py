@@ -13,7 +13,7 @@ from typing import Any, cast
 
 import pytest
 
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 from dibs.worker.child import Child
 from dibs.worker.frames import Cancel, Frame, Setup, Start, Stop, pack
 from dibs.worker.line import Line

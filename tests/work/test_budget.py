@@ -9,7 +9,7 @@ import statistics
 import subprocess
 from collections import Counter
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.work.programs import WATCHED, environment
 from tests.workers import ROOT
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.work.programs import PRODUCER, WORKER, environment
 from tests.workers import ROOT
 from tests.worlds import World
@@ -23,7 +23,7 @@ def test_who_registers_no_function_loads_nothing_that_looks_into_them() -> None:
 
     loaded = set(ran.stdout.split())
     assert "dibs.app" in loaded
-    assert {"dibs.function", "dibs.lifespan"} & loaded == set()
+    assert {"dibs.functions.function", "dibs.execution.lifespan"} & loaded == set()
 
 
 def test_a_worker_loads_nothing_that_its_broker_does_not_need(shared_world: World) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from dibs.message import new_id
+from dibs.model.message import new_id
 from tests.work.programs import PRODUCER, WATCHED, environment
 from tests.workers import ROOT
 from tests.worlds import World

@@ -6,7 +6,7 @@ import textwrap
 import pytest
 
 from dibs import Dibs
-from dibs.message import Message
+from dibs.model.message import Message
 from tests.workers import Worker
 
 HEAD = """\

@@ -6,10 +6,10 @@ import os
 
 import msgspec
 
-from dibs import settings
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import BadURL
-from dibs.url import FILE_OPTIONS, Address, parse
+from dibs.model import settings
+from dibs.model.url import FILE_OPTIONS, Address, parse
 
 
 def read(url: str) -> Address:
@@ -55,7 +55,7 @@ def connect(
     """Return the broker that `url` names. Nothing is opened before its first use.
 
     Args:
-        url: see `dibs.url`; or what `read` made of it.
+        url: see `dibs.model.url`; or what `read` made of it.
         namespace: put before every name in the broker, so that several apps can share it.
         handover_timeout: seconds that `send` waits for the broker at the most.
         may_declare: False: make no queues and exchanges (RabbitMQ users without the right to).

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from dibs.broker import Broker, QueueInfo, State
+from dibs.brokers.contract import Broker, QueueInfo, State
 from dibs.chaos.account import Account
 from dibs.chaos.crew import WORKERS, Crew
 from dibs.chaos.interruption import Interrupted, Interruption
@@ -23,15 +23,15 @@ from dibs.chaos.server import Server
 from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app, awork, work
 from dibs.chaos.verdict import Findings, Report, judge, lines
 from dibs.chaos.wrecker import Wrecker
-from dibs.commands import command
 from dibs.errors import BadOption, BrokerError, UnknownQueue, UsageError
-from dibs.message import new_id
+from dibs.model.message import new_id
+from dibs.model.selection import EVERY
+from dibs.model.url import of_file
 from dibs.outcome import DeadLetter
-from dibs.selection import EVERY
+from dibs.text.commands import command
 from dibs.trial.evidence import Evidence
 from dibs.trial.screen import Screen
 from dibs.trial.table import table
-from dibs.url import of_file
 
 _QUEUES = (PLAIN, ASYNC)
 #: RabbitMQ's delay levels end in the dead letters of this one, should a job's own queue be gone.

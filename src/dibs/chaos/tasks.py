@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from typing import Any, ParamSpec, TypeVar
 
 from dibs.app import Dibs
-from dibs.backoff import Backoff
 from dibs.chaos.plan import Order
 from dibs.current import current_job
-from dibs.message import new_id
+from dibs.model.backoff import Backoff
+from dibs.model.message import new_id
 from dibs.outcome import Retry
 from dibs.task import AnyTask, Task
 from dibs.trial.evidence import Pen

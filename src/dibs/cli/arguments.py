@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.padding import has_padding, remove_padding
 from dibs.errors import UsageError
-from dibs.text import trimmed, visible
+from dibs.text.escaping import trimmed, visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.broker import Broker
+    from dibs.brokers.contract import Broker
     from dibs.ledger.snapshot import Snapshot
 
 #: The exit code when the user was asked and said no.
@@ -63,8 +63,8 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, hands_
     import logging  # noqa: PLC0415
 
     from dibs.app import Dibs  # noqa: PLC0415
-    from dibs.loading import load_app  # noqa: PLC0415
-    from dibs.url import parse  # noqa: PLC0415
+    from dibs.execution.loading import load_app  # noqa: PLC0415
+    from dibs.model.url import parse  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
@@ -112,7 +112,7 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     Raises:
         UsageError: nobody knows any.
     """
-    from dibs.broker import known_queues  # noqa: PLC0415
+    from dibs.brokers.contract import known_queues  # noqa: PLC0415
     from dibs.cli.catching_up import catching_up  # noqa: PLC0415
     from dibs.errors import LedgerUnavailable  # noqa: PLC0415
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dibs.broker import CancelAnswer
+from dibs.brokers.contract import CancelAnswer
 from dibs.cli.arguments import add_broker, open_app
 from dibs.errors import UnknownJob
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 _DESCRIPTION = """\
 Cancel jobs. Those that wait never run; those that run are ended by their worker: a coroutine is cancelled, a function

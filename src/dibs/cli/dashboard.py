@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from dibs.cli.arguments import add_broker, open_app
 from dibs.cli.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
-from dibs.text import trimmed
-from dibs.url import mask
+from dibs.model.url import mask
+from dibs.text.escaping import trimmed
 
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access

@@ -29,11 +29,11 @@ from dibs.cli.arguments import (
 from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown
 from dibs.cli.shown import read_span
 from dibs.errors import LedgerUnavailable, UnknownQueue, UsageError
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.selection import Selection
+    from dibs.model.selection import Selection
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
 _TABLE_REST, _LEAST_ERROR = 25, 20
@@ -99,8 +99,8 @@ def _add_filters(parser: argparse.ArgumentParser) -> None:
 
 
 def _selection(options: argparse.Namespace) -> Selection:
-    from dibs.message import now_ms  # noqa: PLC0415
-    from dibs.selection import Selection  # noqa: PLC0415
+    from dibs.model.message import now_ms  # noqa: PLC0415
+    from dibs.model.selection import Selection  # noqa: PLC0415
 
     now, ids = now_ms(), getattr(options, "ids", None)
     return Selection(
@@ -152,7 +152,7 @@ def _resolve(app: Dibs, options: argparse.Namespace, queues: list[str], selectio
 
 def _suggest_list(options: argparse.Namespace, **more: object) -> str:
     """Return the command that lists dead letters on the same broker."""
-    from dibs.commands import command  # noqa: PLC0415
+    from dibs.text.commands import command  # noqa: PLC0415
 
     queue = [] if options.queue is None else [options.queue]
     return command("dead list", *queue, **more, app=options.app, url=options.url)
@@ -234,7 +234,7 @@ def _summarize(options: argparse.Namespace) -> int:
 
 def show_dead(options: argparse.Namespace) -> int:
     """Print one dead letter with its error and its message as it came."""
-    from dibs.selection import Selection  # noqa: PLC0415
+    from dibs.model.selection import Selection  # noqa: PLC0415
 
     with _open(options) as app:
         wanted = Selection(ids=frozenset({options.id}))
@@ -265,7 +265,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
     """Look which letters are meant, ask, and do it to those that were seen: others may die while somebody thinks."""
     import msgspec  # noqa: PLC0415
 
-    from dibs.selection import EVERY  # noqa: PLC0415
+    from dibs.model.selection import EVERY  # noqa: PLC0415
 
     if options.all == (_selection(options) != EVERY):
         raise UsageError(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue
 from dibs.cli.padding import remove_padding
-from dibs.text import visible
+from dibs.text.escaping import visible
 from dibs.version import VERSION
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def _examine(options: argparse.Namespace) -> Scene:
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.doctor.scene import gather  # noqa: PLC0415
     from dibs.errors import BrokerError, UsageError  # noqa: PLC0415
-    from dibs.loading import load_app  # noqa: PLC0415
+    from dibs.execution.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
     app = load_app(options.app) if options.app else Dibs()
@@ -93,8 +93,8 @@ def _examine(options: argparse.Namespace) -> Scene:
 
 
 def _queues(app: Dibs, names: list[str]) -> list[Any]:
-    from dibs.broker import Queue  # noqa: PLC0415
-    from dibs.names import check_queue_name  # noqa: PLC0415
+    from dibs.brokers.contract import Queue  # noqa: PLC0415
+    from dibs.model.names import check_queue_name  # noqa: PLC0415
 
     known = {queue.name: queue for queue in app.declared()}
     return list(({check_queue_name(name): Queue(name=name) for name in names} | known).values())

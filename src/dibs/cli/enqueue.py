@@ -8,10 +8,10 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import open_app
-from dibs.commands import shell
 from dibs.errors import BadArguments, UnknownTask
-from dibs.spelling import full_task_name
-from dibs.text import trimmed
+from dibs.text.commands import shell
+from dibs.text.escaping import trimmed
+from dibs.text.spelling import full_task_name
 
 if TYPE_CHECKING:
     from dibs.task import AnyTask

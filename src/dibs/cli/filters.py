@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dibs.errors import UnknownQueue
-from dibs.spelling import describe_unknown, did_you_mean, full_task_name
+from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
 
 if TYPE_CHECKING:
-    from dibs.broker import Broker
+    from dibs.brokers.contract import Broker
 
 
 def resolve_task(name: str, known: Collection[str]) -> str:

@@ -14,9 +14,9 @@ from dibs.cli.arguments import add_broker, add_json, at_least_one, find_workers,
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import resolve_task, warn_if_unknown
 from dibs.cli.shown import cut, read_span
-from dibs.commands import command
 from dibs.errors import UsageError
 from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page
+from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -83,7 +83,7 @@ def _check_filters(app: Dibs, options: argparse.Namespace) -> None:
 
 
 def _selection(options: argparse.Namespace, since: int | None = None) -> JobSelection:
-    from dibs.message import now_ms  # noqa: PLC0415
+    from dibs.model.message import now_ms  # noqa: PLC0415
 
     if since is None and options.since is not None:
         since = now_ms() - int(options.since * 1000)
@@ -151,7 +151,7 @@ def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
 
 def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
     """Print a line for each step of each job, until somebody has seen enough."""
-    from dibs.message import now_ms  # noqa: PLC0415
+    from dibs.model.message import now_ms  # noqa: PLC0415
 
     seen: dict[str, tuple[str, int]] = {}
     for info in reversed(page.jobs):

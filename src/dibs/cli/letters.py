@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, count, iso, pretty, text_of
-from dibs.raised import gist, raised_in
-from dibs.text import visible
+from dibs.model.raised import gist, raised_in
+from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.outcome import Cause, DeadLetter

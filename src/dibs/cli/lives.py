@@ -7,8 +7,8 @@ import datetime as dt
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, clock, count, cut, iso, pretty, span, text_of
-from dibs.raised import gist
-from dibs.text import amount, visible
+from dibs.model.raised import gist
+from dibs.text.escaping import amount, visible
 
 if TYPE_CHECKING:
     from dibs.ledger.life import JobInfo, Progress, RunInfo

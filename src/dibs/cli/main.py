@@ -27,8 +27,8 @@ from dibs.errors import (
     ResultNotKept,
     ResultPending,
 )
-from dibs.text import visible
-from dibs.url import mask
+from dibs.model.url import mask
+from dibs.text.escaping import visible
 from dibs.version import VERSION
 
 _EXIT_CODES = """\

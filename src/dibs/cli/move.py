@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.arguments import DECLINED, add_json, add_yes, confirm, print_json, print_table
 from dibs.cli.filters import suggesting_queues
 from dibs.cli.padding import remove_padding
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
-    from dibs.broker import Broker, Queue
+    from dibs.brokers.contract import Broker, Queue
     from dibs.moving.ends import Piece
     from dibs.moving.mover import Mover
     from dibs.moving.tally import Tally
@@ -94,7 +94,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
     from contextlib import ExitStack, closing  # noqa: PLC0415
 
     from dibs.brokers import connect  # noqa: PLC0415
-    from dibs.loading import load_app  # noqa: PLC0415
+    from dibs.execution.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else None
@@ -166,7 +166,7 @@ def _report(
 ) -> None:
     """Say what was done, what is left, and how to go on."""
     from dibs.errors import DibsError  # noqa: PLC0415
-    from dibs.url import mask  # noqa: PLC0415
+    from dibs.model.url import mask  # noqa: PLC0415
 
     tally = mover.tally
     try:

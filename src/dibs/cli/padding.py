@@ -10,10 +10,10 @@ import sys
 from typing import TYPE_CHECKING
 
 from dibs.errors import LedgerUnavailable
-from dibs.text import trimmed
+from dibs.text.escaping import trimmed
 
 if TYPE_CHECKING:
-    from dibs.broker import Broker
+    from dibs.brokers.contract import Broker
 
 #: The options that hold such names, by their `dest`.
 QUEUE_OPTIONS = ("queue", "queues", "names")

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
-from dibs.text import trimmed, visible
-from dibs.url import mask
+from dibs.model.url import mask
+from dibs.text.escaping import trimmed, visible
 
 #: The messages of `dibs send` are data. The dashboard's files are looked up as typed first.
 _VERBATIM = frozenset({"texts", "token", "password"})
@@ -68,5 +68,5 @@ def _clean(text: str, option: str) -> str:
     if any("\ud800" <= sign <= "\udfff" for sign in text):
         raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8 text.")
     # A plain space may belong to a name, and any character to an id from another client. `dibs.cli.padding` and
-    # `dibs.spelling` decide once the existing names are known.
+    # `dibs.text.spelling` decide once the existing names are known.
     return text if option in ID_OPTIONS or (text.isprintable() and option != "reason") else trimmed(text)

@@ -6,7 +6,7 @@ import argparse
 
 from dibs.cli.arguments import add_broker, open_app, read_queue, tell
 from dibs.cli.filters import warn_if_unknown
-from dibs.names import check_queue_name
+from dibs.model.names import check_queue_name
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

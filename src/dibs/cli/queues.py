@@ -20,12 +20,12 @@ from dibs.cli.arguments import (
     read_queue,
     table,
 )
-from dibs.commands import command
-from dibs.spelling import did_you_mean
+from dibs.text.commands import command
+from dibs.text.spelling import did_you_mean
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.broker import QueueInfo
+    from dibs.brokers.contract import QueueInfo
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 2.0
@@ -68,7 +68,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _look(app: Dibs, names: Collection[str]) -> list[QueueInfo]:
-    from dibs.broker import attended  # noqa: PLC0415
+    from dibs.brokers.contract import attended  # noqa: PLC0415
 
     return attended(app.broker.queues(names), find_workers(app) or ())
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
 from dibs.cli.shown import pretty
 from dibs.errors import JobFailed
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
-    from dibs.broker import Broker
+    from dibs.brokers.contract import Broker
 
 _DESCRIPTION = """\
 Print what a job's task returned, as JSON. The exit code says what there is instead; a job that failed has its

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from dibs.cli.arguments import add_broker, has_terminal, open_app, read_queue, tell
 from dibs.cli.lines import read_lines
-from dibs.commands import command
 from dibs.errors import DibsError, UsageError
-from dibs.text import trimmed
+from dibs.text.commands import command
+from dibs.text.escaping import trimmed
 
 if TYPE_CHECKING:
     from dibs.app import Dibs

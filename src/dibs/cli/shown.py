@@ -6,7 +6,7 @@ import argparse
 import datetime as dt
 import re
 
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 #: A century: further back there is nothing.

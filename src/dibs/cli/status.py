@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, find_workers, open_app, print_json, read_queue, require_queues
 from dibs.cli.shown import count
-from dibs.names import check_queue_name
-from dibs.spelling import did_you_mean
-from dibs.text import visible
+from dibs.model.names import check_queue_name
+from dibs.text.escaping import visible
+from dibs.text.spelling import did_you_mean
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -54,7 +54,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
-    from dibs.broker import attended  # noqa: PLC0415
+    from dibs.brokers.contract import attended  # noqa: PLC0415
 
     workers = find_workers(app)
     wanted = set(names) or set(app.queue_names)

@@ -61,7 +61,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the worker."""
     import logging  # noqa: PLC0415
 
-    from dibs.logformat import TextFormatter  # noqa: PLC0415
+    from dibs.text.logformat import TextFormatter  # noqa: PLC0415
     from dibs.worker.options import WorkerOptions  # noqa: PLC0415
     from dibs.worker.reload import run_reloading  # noqa: PLC0415
     from dibs.worker.report import suggest_commands  # noqa: PLC0415

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from urllib.parse import urlsplit
 
 from dibs.errors import BadOption
-from dibs.text import trimmed
+from dibs.text.escaping import trimmed
 
 #: Seconds for which a login is good.
 SESSION = 12 * 3600

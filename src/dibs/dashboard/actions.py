@@ -11,8 +11,8 @@ import msgspec
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import Source
-from dibs.message import now_ms
-from dibs.selection import Selection
+from dibs.model.message import now_ms
+from dibs.model.selection import Selection
 
 #: Of a number in a form, at the most: times in ms have 13.
 _DIGITS = 15

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from dibs.dashboard.source import Source
-from dibs.spelling import full_task_name, nearest
+from dibs.text.spelling import full_task_name, nearest
 
 
 class Filters(NamedTuple):

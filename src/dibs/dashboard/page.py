@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.dashboard.source import Source
 from dibs.errors import UsageError
-from dibs.text import trimmed
+from dibs.text.escaping import trimmed
 
 #: What a page's template is given.
 Shown = dict[str, Any]

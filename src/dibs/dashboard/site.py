@@ -29,7 +29,7 @@ from dibs.dashboard.watch import Watch, stream
 from dibs.errors import BrokerError, DibsError
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
-from dibs.spelling import full_task_name
+from dibs.text.spelling import full_task_name
 
 #: A form has so many bytes at the most: some hundred letters that were ticked.
 _FORM_BYTES = 256 * 1024

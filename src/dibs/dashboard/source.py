@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from dibs.broker import Broker, CancelAnswer, QueueInfo, attended
+from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo, attended
 from dibs.dashboard.slots import running
 from dibs.errors import BrokerBusy, BrokerError, LedgerUnavailable
-from dibs.function import signature_of
+from dibs.functions.function import signature_of
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
-from dibs.message import now_ms
-from dibs.selection import Selection
+from dibs.model.message import now_ms
+from dibs.model.selection import Selection
 
 if TYPE_CHECKING:
     from dibs.app import Dibs

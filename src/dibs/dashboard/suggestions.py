@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dibs.commands import command
+from dibs.text.commands import command
 
 _PLACEHOLDER = "module:app"
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from markupsafe import Markup, escape
 
-from dibs.raised import gist
+from dibs.model.raised import gist
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
 LONGEST = 64 * 1024

@@ -13,19 +13,19 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from types import FrameType
 
-from dibs.broker import Broker
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker
 from dibs.demo.fleet import Fleet
 from dibs.demo.history import History, Kill, Run, Sent, collect
 from dibs.demo.tasks import NAMESPACE, QUEUE, app, work
 from dibs.demo.timeline import DRAWN, PLAIN, Timeline
 from dibs.demo.verdict import RESTART_LIMITS, Ending, judge
 from dibs.errors import UsageError
-from dibs.selection import EVERY
+from dibs.model.selection import EVERY
+from dibs.model.url import of_file
 from dibs.trial.evidence import Event, Evidence
 from dibs.trial.screen import Screen
 from dibs.trial.table import table
-from dibs.url import of_file
 
 WORKERS = 3
 #: Seconds that each job takes, by its letter. The last one of the first batch is the one whose worker is killed; it

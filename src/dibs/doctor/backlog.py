@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from dibs.commands import command
 from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene, waits_since
+from dibs.text.commands import command
 
 #: A job that is not in its queue so many ms after its time is overdue.
 _LATE = 60_000

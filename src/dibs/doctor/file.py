@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from dibs.commands import shell
 from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene
-from dibs.facts import StoreFacts
-from dibs.url import of_file
+from dibs.model.facts import StoreFacts
+from dibs.model.url import of_file
+from dibs.text.commands import shell
 
 _MIB = 1024 * 1024
 #: Free space below which hand-overs are about to fail, and below which it is time to look.

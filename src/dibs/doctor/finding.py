@@ -6,8 +6,8 @@ from typing import Literal
 
 import msgspec
 
-from dibs.commands import shell
-from dibs.facts import ServerFacts
+from dibs.model.facts import ServerFacts
+from dibs.text.commands import shell
 
 #: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": to be known.
 Severity = Literal["problem", "warning", "note"]

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dibs.doctor.finding import Finding, delete_queue
 from dibs.doctor.scene import Scene
-from dibs.facts import Difference, ServerFacts
+from dibs.model.facts import Difference, ServerFacts
 
 #: What in a URL limits the ledger, by the argument that it becomes.
 _OPTIONS = {"x-max-age": "ledger_age", "x-max-length-bytes": "ledger_bytes"}

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from dibs.commands import shell
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene
-from dibs.facts import Denial, ServerFacts
+from dibs.model.facts import Denial, ServerFacts
+from dibs.text.commands import shell
 
 
 def check(scene: Scene) -> Iterator[Finding]:

@@ -7,12 +7,12 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from dibs.broker import Broker, Queue, QueueInfo
-from dibs.commands import command
+from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.errors import BrokerError
-from dibs.facts import Facts
 from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import Snapshot
+from dibs.model.facts import Facts
+from dibs.text.commands import command
 
 #: So many jobs of a kind are looked at, the newest first.
 MOST_JOBS = 1000

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from dibs.commands import shell
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene
-from dibs.facts import PolicyFacts, ServerFacts
+from dibs.model.facts import PolicyFacts, ServerFacts
+from dibs.text.commands import shell
 
 #: The oldest version that dibs is tested with, and the first that knows a limit on running times of a queue's own.
 _OLDEST, _OWN_LIMIT = (3, 10), (3, 12)

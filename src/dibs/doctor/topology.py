@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from dibs.doctor.finding import Finding, count, delete_queue
 from dibs.doctor.scene import Scene
-from dibs.facts import Difference, ServerFacts
-from dibs.names import DEAD_SUFFIX
+from dibs.model.facts import Difference, ServerFacts
+from dibs.model.names import DEAD_SUFFIX
 
 #: What a queue lacks that has another value of an argument.
 _LACKS = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from dibs.ledger.statistics import MINUTE, Minute
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 
 #: The places of an outcome's count in a sum.

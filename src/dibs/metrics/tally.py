@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from dibs.message import Delivery
 from dibs.metrics.exposition import Family, Sample
+from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 
 #: The outcomes that are counted, by the name that the label has.

@@ -16,7 +16,7 @@ from typing import Any, Literal, Protocol, runtime_checkable
 
 import msgspec
 
-from dibs.message import Message, now_ms
+from dibs.model.message import Message, now_ms
 from dibs.outcome import DeadLetter
 
 #: What is carried. Running jobs stay with their worker.

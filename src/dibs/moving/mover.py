@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 
-from dibs.broker import Broker, Queue
+from dibs.brokers.contract import Broker, Queue
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
 from dibs.moving.ends import Movable, Piece, Sink, Source, State
 from dibs.moving.tally import Refused, Tally

@@ -5,7 +5,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Iterable
 
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 #: A piece of text with its style: one of the keys of `terminal.STYLES`, or "".
 Span = tuple[str, str]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.top import wording
 from dibs.top.cells import Line, fit, left, one_line
 from dibs.top.panes import Body, Row, body, busy

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
-from dibs.broker import Broker
-from dibs.message import now_ms
+from dibs.brokers.contract import Broker
+from dibs.model.message import now_ms
 from dibs.top.cells import one_line
 from dibs.top.drawing import draw, page_rows
 from dibs.top.look import Look, look, rates, recent

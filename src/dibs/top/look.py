@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
-from dibs.broker import Broker, QueueInfo, attended, known_queues
+from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute
-from dibs.raised import gist
+from dibs.model.raised import gist
 from dibs.top.cells import one_line
 
 #: So many of the latest failures are shown.

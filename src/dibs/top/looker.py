@@ -12,10 +12,10 @@ from collections.abc import Callable, Collection
 
 import msgspec
 
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import DibsError
-from dibs.message import now_ms
-from dibs.selection import Selection
+from dibs.model.message import now_ms
+from dibs.model.selection import Selection
 from dibs.top.cells import one_line
 from dibs.top.look import Look, look
 from dibs.top.view import Deed

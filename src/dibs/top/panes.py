@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.top import wording
 from dibs.top.cells import Line, Span, fit, left, one_line, right, width_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from dibs.ledger.life import Progress
-from dibs.text import amount
+from dibs.text.escaping import amount
 
 #: In seconds, each with the unit that it is told in.
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections import Counter
 
-from dibs.logformat import one_line
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import Done
+from dibs.text.logformat import one_line
 
 log = logging.getLogger("dibs.worker")
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import time
 
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, RetryIn
 from dibs.worker.child import Child
 from dibs.worker.options import TIMEOUT_PATIENCE

@@ -13,7 +13,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
 from dibs.worker.frames import WAKING, Began, Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, append, pack
 from dibs.worker.memory import resident_bytes

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dibs.broker import Broker, Consumer
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Consumer
 from dibs.errors import BadURL, UnknownQueue
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions

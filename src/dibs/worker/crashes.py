@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, RetryIn, Run
 from dibs.worker.child import Death
 from dibs.worker.frames import Began

@@ -9,10 +9,10 @@ from contextvars import copy_context
 from typing import Any, NoReturn
 
 from dibs.app import Dibs
-from dibs.lifespan import Lifespan
+from dibs.execution.lifespan import Lifespan
+from dibs.execution.run import Call, make_runner
+from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
-from dibs.run import Call, make_runner
-from dibs.url import mask
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Began, Ready, Refused, Setup, Start
 from dibs.worker.greenlets import find_gevent, has_green_threads

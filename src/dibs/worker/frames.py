@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dibs.broker import Queue
+from dibs.brokers.contract import Queue
 from dibs.ledger.life import Note
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 
 #: From the supervisor, behind a `Cancel`: there is something to read. Where nobody waits for it, it is ignored, so

@@ -7,8 +7,8 @@ import time
 
 from msgspec.structs import replace
 
-from dibs.broker import Broker, QueueInfo
 from dibs.brokers import connect
+from dibs.brokers.contract import Broker, QueueInfo
 from dibs.errors import BrokerError
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers

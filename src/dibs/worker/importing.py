@@ -12,7 +12,7 @@ from contextlib import suppress
 from dibs.app import Dibs
 from dibs.current import ON_ENQUEUE
 from dibs.errors import BadURL
-from dibs.loading import load_app
+from dibs.execution.loading import load_app
 from dibs.worker.line import Line
 
 #: The thread that imports. A coroutine enqueues on another one.

@@ -23,7 +23,7 @@ from types import ModuleType
 from typing import Any
 
 from dibs.current import watch_here
-from dibs.exits import FORKS
+from dibs.execution.exits import FORKS
 from dibs.worker.frames import WAKING
 from dibs.worker.greenlets import find_gevent
 from dibs.worker.joblog import SavedLogging

@@ -10,9 +10,9 @@ import sys
 from typing import TextIO
 
 from dibs.current import watch_here
-from dibs.logformat import FORMAT, TextFormatter, indented
 from dibs.outcome import LOG_LINES
-from dibs.text import visible
+from dibs.text.escaping import visible
+from dibs.text.logformat import FORMAT, TextFormatter, indented
 from dibs.worker.jsonlog import JsonFormatter
 
 #: Longest line that is kept, in characters.

@@ -14,8 +14,8 @@ from types import TracebackType
 
 import msgspec
 
-from dibs.logformat import is_own, own_detail
-from dibs.text import visible
+from dibs.text.escaping import visible
+from dibs.text.logformat import is_own, own_detail
 
 #: A field with its placeholder and unit (`delay=%.1fs`), or a placeholder in the sentence itself.
 _PLACE = re.compile(r"(?:\s*\b(?P<name>\w+)=)?(?P<place>%(?:%|[-+ #0]*\d*(?:\.\d+)?[a-zA-Z]))(?(name)s?\b)?")

@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from dibs.logformat import one_line
+from dibs.text.logformat import one_line
 from dibs.worker.frames import Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, Warned, pack
 
 #: Bytes asked of the socket at a time.

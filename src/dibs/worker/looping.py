@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
-from dibs.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Done, JobTimeout, Outcome
-from dibs.run import Call, overtime_text
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Overdue, Start
 from dibs.worker.greenlets import SimpleQueue, find_gevent, start_new_thread

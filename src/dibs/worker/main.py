@@ -13,8 +13,8 @@ import sys
 import traceback
 
 from dibs.errors import DibsError
+from dibs.model.url import mask
 from dibs.outcome import clip_error
-from dibs.url import mask
 from dibs.worker.executor import Executor
 from dibs.worker.frames import Refused
 from dibs.worker.importing import import_app

@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Sequence
 
 from dibs.ledger.life import Note, Progress
-from dibs.logformat import one_line
 from dibs.outcome import LOG_LINES
+from dibs.text.logformat import one_line
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Said
 from dibs.worker.line import Line

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from dibs.ledger.life import Note, Progress
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.worker.child import Child
 from dibs.worker.supply import Supply
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.logformat import one_line
+from dibs.text.logformat import one_line
 
 
 def find_group(leader: int) -> dict[int, str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 #: Seconds of the first pause and of the longest.
 _FIRST, _LONGEST = 0.5, 10.0

@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
-from dibs.commands import command
-from dibs.logformat import one_line
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
+from dibs.model.raised import gist, raised_in
+from dibs.model.url import mask
 from dibs.outcome import Cancelled, Dead, Outcome, RetryIn
-from dibs.raised import gist, raised_in
-from dibs.url import mask
+from dibs.text.commands import command
+from dibs.text.logformat import one_line
 
 log = logging.getLogger("dibs.worker")
 

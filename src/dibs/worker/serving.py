@@ -7,7 +7,7 @@ import threading
 from contextvars import copy_context
 from typing import Any
 
-from dibs.lifespan import finish
+from dibs.execution.lifespan import finish
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Start
 from dibs.worker.greenlets import suspend_others

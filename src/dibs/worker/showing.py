@@ -7,7 +7,7 @@ import os
 import socket
 
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 from dibs.version import VERSION
 from dibs.worker.child import Child

@@ -7,7 +7,7 @@ import time
 from collections import deque
 from collections.abc import Collection, Iterable
 
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, Released
 from dibs.worker.child import Child, Death
 from dibs.worker.crashes import KEPT_FREE, OF_ANY_CAUSE, OF_DEATHS, judge_death, judge_return, put_off

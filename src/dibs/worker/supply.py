@@ -9,13 +9,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from dibs.broker import Broker, Consumer, DrainCheck
+from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import Delivery
+from dibs.model.message import Delivery
 from dibs.outcome import Done, Outcome, Released, RetryIn, Run
-from dibs.readable import is_readable
+from dibs.process.readable import is_readable
 from dibs.worker.consuming import consume
 from dibs.worker.crashes import OF_ANY_CAUSE, OF_DEATHS
 from dibs.worker.frames import Ready

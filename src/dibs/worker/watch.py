@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dibs.current import current_job
+from dibs.execution.run import overtime_text
 from dibs.ledger.life import Note
-from dibs.message import Message
+from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
-from dibs.run import overtime_text
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Overdue, Said, Worn
 from dibs.worker.line import Line

@@ -1,6 +1,6 @@
 """A true broker in this process's memory, for tests and for trying things out.
 
-Keeps every promise of `dibs.broker` except durability: it ends with the process that made it.
+Keeps every promise of `dibs.brokers.contract` except durability: it ends with the process that made it.
 """
 
 from __future__ import annotations
@@ -8,16 +8,16 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Generator, Sequence
 
-from dibs.broker import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
 from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.ledger import MemoryLedger
 from dibs.brokers.memory.store import Store
 from dibs.errors import JobExists, MessageTooLarge
-from dibs.facts import Facts
-from dibs.message import Message, now_ms
+from dibs.model.facts import Facts
+from dibs.model.message import Message, now_ms
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
-from dibs.selection import EVERY, Selection
 
 _CAPABILITIES = Capabilities(
     server="memory",

@@ -12,7 +12,7 @@ from dibs.brokers.memory.store import Store
 from dibs.errors import DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome
 
 

@@ -18,7 +18,7 @@ from dibs.ledger.life import (
     body_note,
 )
 from dibs.ledger.statistics import PastRun
-from dibs.message import Delivery, Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, DeadLetter, Done, Outcome, Released, RetryIn, Run
 
 

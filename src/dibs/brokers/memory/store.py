@@ -16,7 +16,7 @@ from dibs.ledger.life import Ending
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome
 
 Waiter = Future[Ending | None]

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from pika import exceptions
 
-from dibs import limits, settings
-from dibs.broker import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
 from dibs.brokers.rabbitmq import capabilities, faults
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.flight import Flight, enqueued_by, flight_of
@@ -26,15 +25,16 @@ from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, 
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.probe import PATIENCE, Probe, ask_each
 from dibs.brokers.rabbitmq.topology import LOST, Names, Topology
-from dibs.closing import close_with
 from dibs.errors import BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
-from dibs.facts import Facts
 from dibs.ledger.ledger import Ledger
-from dibs.message import Message, now_ms
-from dibs.names import DEAD_SUFFIX
+from dibs.model import limits, settings
+from dibs.model.facts import Facts
+from dibs.model.message import Message, now_ms
+from dibs.model.names import DEAD_SUFFIX
+from dibs.model.selection import EVERY, Selection
+from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
-from dibs.selection import EVERY, Selection
-from dibs.url import Address
+from dibs.process.closing import close_with
 
 # What only some need is imported by who needs it: all of it together takes longer than to ask the ledger something.
 if TYPE_CHECKING:

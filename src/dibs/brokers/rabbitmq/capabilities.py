@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dibs.broker import Capabilities
+from dibs.brokers.contract import Capabilities
 from dibs.brokers.rabbitmq.channel import Connection
 from dibs.brokers.rabbitmq.topology import DELAY_STEP
 

@@ -25,7 +25,7 @@ from dibs.brokers.rabbitmq.wire import Burial
 from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import Delivery, Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 
 _log = logging.getLogger("dibs.rabbitmq")

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq import faults, verbatim
 from dibs.brokers.rabbitmq.channel import Channel, Confirm, Connection, Letter
 from dibs.brokers.rabbitmq.topology import LEVELS, Names, release_of, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
-from dibs.names import DEAD_SUFFIX
+from dibs.model.names import DEAD_SUFFIX
 
 #: A channel, and the tag under which it holds a message.
 Hold = tuple[Channel, int]

@@ -13,9 +13,9 @@ from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.brokers.rabbitmq.walk import Walk
-from dibs.message import Message, now_ms
+from dibs.model.message import Message, now_ms
+from dibs.model.selection import Selection
 from dibs.outcome import DeadLetter
-from dibs.selection import Selection
 
 
 class DeadLetters:

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from pika import ConnectionParameters, exceptions
 
-from dibs.broker import Queue
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq import faults, fields, login
 from dibs.brokers.rabbitmq.channel import Channel, Connection, Letter, connect
 from dibs.brokers.rabbitmq.copier import requeue_all
@@ -26,8 +26,8 @@ from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.probe import Probe, ask_each
 from dibs.brokers.rabbitmq.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
 from dibs.errors import AccessRefused, BrokerUnavailable
-from dibs.facts import Denial, Difference, Right, ServerFacts
-from dibs.url import Address
+from dibs.model.facts import Denial, Difference, Right, ServerFacts
+from dibs.model.url import Address
 
 #: Seconds that the server may take to say that it takes a message, or why not.
 _ALARM_TIMEOUT = 3.0

@@ -16,8 +16,8 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
 from dibs.brokers.rabbitmq.topology import DELAY_STEP, HIGH_PRIORITY, LEVELS, LONGEST_DELAY, Names, steps_until
 from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain
-from dibs.message import Message, new_id, now_ms
-from dibs.names import DEAD_SUFFIX
+from dibs.model.message import Message, new_id, now_ms
+from dibs.model.names import DEAD_SUFFIX
 
 #: One message to the ledger tells of so many jobs, or has about so many bytes of their bodies.
 _RECORD_JOBS, _RECORD_BYTES = 100, 48 * 1024

@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.flight import Flight, burial_of, flight_of
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.brokers.rabbitmq.wire import Burial
-from dibs.message import Message
+from dibs.model.message import Message
 
 #: What tells a message from all others: its queue, job id, attempt, crashes and `dibs-put`.
 Key = tuple[str, str, int, int, str]

@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.records import Records
 from dibs.brokers.rabbitmq.returns import Returns, copy_of
 from dibs.brokers.rabbitmq.topology import Names
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
 
 _log = logging.getLogger("dibs.rabbitmq")
 

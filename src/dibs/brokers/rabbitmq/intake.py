@@ -35,8 +35,8 @@ from dibs.brokers.rabbitmq.returns import add_earlier
 from dibs.brokers.rabbitmq.topology import Topology, release_of
 from dibs.brokers.rabbitmq.turns import HOARD_LIMIT, Turns
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
-from dibs.message import Delivery
-from dibs.url import Address
+from dibs.model.message import Delivery
+from dibs.model.url import Address
 
 #: Seconds that a stopping consumer waits for its subscriptions to end. An unavailable queue does not answer.
 _STOP_TIMEOUT = 2.0

@@ -23,9 +23,9 @@ from pika import exceptions
 from dibs.brokers.rabbitmq import faults, login
 from dibs.brokers.rabbitmq.channel import Connection, connect
 from dibs.brokers.rabbitmq.loop import Loop
-from dibs.closing import close_at_exit
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
-from dibs.url import Address
+from dibs.model.url import Address
+from dibs.process.closing import close_at_exit
 
 _log = logging.getLogger("dibs.rabbitmq")
 _T = TypeVar("_T")

@@ -8,8 +8,8 @@ from pathlib import Path
 import pika
 
 from dibs.errors import BadURL
-from dibs.settings import HEARTBEAT
-from dibs.url import PORTS, Address
+from dibs.model.settings import HEARTBEAT
+from dibs.model.url import PORTS, Address
 
 #: Seconds for a TCP connect, and for the whole login.
 _CONNECT_TIMEOUT = 5.0

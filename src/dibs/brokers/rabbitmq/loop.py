@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
-from dibs.threads import Pool
+from dibs.process.threads import Pool
 
 #: Seconds that a caller runs the loop before it checks again whether its wait is over.
 _TURN = 0.002

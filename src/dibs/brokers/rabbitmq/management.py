@@ -16,8 +16,8 @@ import msgspec
 
 from dibs.brokers.rabbitmq import login
 from dibs.brokers.rabbitmq.topology import Names
-from dibs.facts import ManagementFacts, PolicyFacts
-from dibs.url import Address
+from dibs.model.facts import ManagementFacts, PolicyFacts
+from dibs.model.url import Address
 
 #: Seconds for one answer.
 _TIMEOUT = 2.0

@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from dibs.message import DEFAULT_KEEP, Message, is_its_own
+from dibs.model.message import DEFAULT_KEEP, Message, is_its_own
 
 _CONTENT_TYPE = "application/json"
 #: The flags (content type, headers, delivery mode, priority, message id, timestamp, type, app id; and a second form

@@ -30,9 +30,9 @@ from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.topology import Topology, splits_levels
-from dibs.closing import close_at_exit
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
-from dibs.url import Address
+from dibs.model.url import Address
+from dibs.process.closing import close_at_exit
 
 #: How many messages, and how many bytes of bodies, may be on their way unconfirmed.
 _WINDOW, _WINDOW_BYTES = 2000, 16 * 1024 * 1024

@@ -34,7 +34,7 @@ from dibs.brokers.rabbitmq.records import come_back
 from dibs.brokers.rabbitmq.returns import copy_of
 from dibs.brokers.rabbitmq.topology import LONG_RUN, QUORUM, Topology, release_of
 from dibs.errors import DibsError
-from dibs.message import Message
+from dibs.model.message import Message
 
 _log = logging.getLogger("dibs.rabbitmq")
 

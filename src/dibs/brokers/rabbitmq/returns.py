@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from dibs.brokers.rabbitmq.hold import Hold, Key
-from dibs.message import Message
+from dibs.model.message import Message
 
 #: How many messages to remember that have left and not come again; others have them, or they wait in a long queue.
 _MEMORY = 10_000

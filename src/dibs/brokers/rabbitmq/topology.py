@@ -21,8 +21,8 @@ from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.fields import SHORT_STRING_BYTES
 from dibs.brokers.rabbitmq.probe import PATIENCE, Probe
 from dibs.errors import BadName, BrokerUnavailable, QueueMismatch
-from dibs.message import now_ms
-from dibs.names import DEAD_SUFFIX
+from dibs.model.message import now_ms
+from dibs.model.names import DEAD_SUFFIX
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -27,8 +27,8 @@ from dibs.brokers.rabbitmq.link import Link
 from dibs.brokers.rabbitmq.probe import Probe
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, UnknownQueue
-from dibs.notices import warn
-from dibs.url import Address
+from dibs.model.url import Address
+from dibs.text.notices import warn
 
 #: The most letters that are handed on at a time.
 _BATCH = 500

@@ -16,8 +16,8 @@ import msgspec
 
 from dibs.brokers.rabbitmq import fields, plainform
 from dibs.brokers.rabbitmq.plainform import Plain
-from dibs.limits import HEADER_BYTES
-from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, new_id
+from dibs.model.limits import HEADER_BYTES
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, new_id
 from dibs.outcome import DeadLetter, clip_error
 
 _log = logging.getLogger("dibs.rabbitmq")

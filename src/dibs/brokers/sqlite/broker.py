@@ -1,4 +1,4 @@
-"""What an app holds: the queues of one database file. See `dibs.broker.Broker` for what each verb promises."""
+"""The SQLite broker: the queues of one database file. `dibs.brokers.contract.Broker` states the contract."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Collection, Generator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from dibs.broker import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
 from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
@@ -22,14 +22,14 @@ from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
-from dibs.facts import Facts
 from dibs.ledger import tables
 from dibs.ledger.tables import SCHEMA_VERSION
-from dibs.message import Message, now_ms
+from dibs.model.facts import Facts
+from dibs.model.message import Message, now_ms
+from dibs.model.selection import EVERY, Selection
+from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter
-from dibs.selection import EVERY, Selection
-from dibs.spelling import nearest
-from dibs.url import Address
+from dibs.text.spelling import nearest
 
 #: SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error text.
 _BODY_BYTES = 512 * 1024 * 1024

@@ -11,10 +11,10 @@ import sqlite3
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from dibs.broker import CancelAnswer
+from dibs.brokers.contract import CancelAnswer
 from dibs.ledger import forgetting
 from dibs.ledger.life import PRIVATE_NOTE
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 #: States, as `dibs_jobs` has them.
 _RUNNING, _DEAD = 2, 3

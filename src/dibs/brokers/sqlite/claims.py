@@ -19,7 +19,7 @@ from dibs.brokers.sqlite import cancels, rows
 from dibs.ledger import forgetting, history, tables
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, Note, body_note
 from dibs.ledger.tally import Tally
-from dibs.message import Delivery, Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, a look into each per queue.

@@ -25,7 +25,7 @@ from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.wake import Board
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain, JobExists, UsageError
-from dibs.message import Message
+from dibs.model.message import Message
 
 #: Seconds for which one who stores waits for each of those who stored a moment ago. They need a third of that to come
 #: back, one after the other; a commit takes twice as long.

@@ -20,7 +20,7 @@ from dibs.errors import BrokerError, DibsError, ReceiptLost
 from dibs.ledger import forgetting
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Done, Outcome, Released, RetryIn
 
 #: Seconds between looks for jobs whose sender woke nobody: it died first, or is no dibs.
@@ -42,7 +42,7 @@ _ERASE_EVERY = 2.0
 
 
 class SqliteConsumer:
-    """One owner's line to its queues. Used by one thread of one process. See `dibs.broker.Consumer`."""
+    """One owner's line to its queues. Used by one thread of one process. See `dibs.brokers.contract.Consumer`."""
 
     def __init__(self, store: Store, board: Board, waiters: Waiters, queues: Sequence[str], *, prefix: str) -> None:
         """Join the workers.

@@ -6,7 +6,7 @@ import json
 import sqlite3
 from collections import Counter
 
-from dibs.broker import QueueInfo, State
+from dibs.brokers.contract import QueueInfo, State
 from dibs.brokers.sqlite.dead import BATCH
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
 from dibs.brokers.sqlite.store import Store

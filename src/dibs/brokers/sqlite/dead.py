@@ -15,8 +15,8 @@ from typing import Any
 from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.store import Store
 from dibs.ledger import forgetting, tables
+from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
-from dibs.selection import Selection
 
 #: Rows looked at per read, and changed per transaction.
 BATCH = 1000

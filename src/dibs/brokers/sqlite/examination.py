@@ -24,8 +24,8 @@ from dibs.brokers.sqlite.liveness import Standing, Worker, examine, lock_path, r
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.place import check_place, check_reachable
 from dibs.errors import BrokerError
-from dibs.facts import FileFacts, Lodger, StoreFacts
 from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.model.facts import FileFacts, Lodger, StoreFacts
 
 #: Seconds that a look waits for who has the file locked.
 _TIMEOUT = 2.0

@@ -18,7 +18,7 @@ from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import Failure, Minute, PastRuns
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 # Served by the index of the ids, and by the primary key. The worker's number is the upper part of a receipt.
 _RUNNERS = """

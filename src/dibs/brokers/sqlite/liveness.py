@@ -29,9 +29,9 @@ from dibs.brokers.sqlite.ring import HAS_EPOLL, Ring
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import MEMBERS, Board, fifo_path, poke
-from dibs.commands import shell
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
-from dibs.message import now_ms
+from dibs.model.message import now_ms
+from dibs.text.commands import shell
 
 _LOG = logging.getLogger("dibs.sqlite")
 _BOOT = Path("/proc/sys/kernel/random/boot_id")

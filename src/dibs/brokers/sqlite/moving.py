@@ -16,7 +16,7 @@ from contextlib import closing
 from itertools import groupby
 from typing import Any
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.brokers.sqlite import cancels, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.consumer import SqliteConsumer
@@ -26,7 +26,7 @@ from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.owner import open_file
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, UnknownQueue
 from dibs.ledger import forgetting, tables
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.moving.ends import BATCH, BATCH_BYTES, Arrivals, Piece, State, apart, new_mark
 
 #: States as they are stored; a marked row's receipt ends with the one that it had.

@@ -13,8 +13,8 @@ from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters, Waiting
 from dibs.brokers.sqlite.wake import Board
-from dibs.closing import close_with
 from dibs.errors import BrokerError
+from dibs.process.closing import close_with
 
 
 class Opened:

@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.codec import ENCODER
 from dibs.ledger.life import BODY_BYTES
 from dibs.ledger.tables import LAST_MS, read_time
-from dibs.limits import HEADER_DEPTH
-from dibs.message import Message
+from dibs.model.codec import ENCODER
+from dibs.model.limits import HEADER_DEPTH
+from dibs.model.message import Message
 from dibs.outcome import DeadLetter
 
 #: States as they are stored. In SQL they stand as numbers: SQLite uses a partial index only where the query

@@ -24,7 +24,7 @@ from dibs.brokers.sqlite.wake import map_file, mask_of, poke
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger import tables
 from dibs.ledger.life import Ending
-from dibs.readable import is_readable
+from dibs.process.readable import is_readable
 
 #: Words on the board. A process beyond them is not woken but looks more often.
 SLOTS = 256

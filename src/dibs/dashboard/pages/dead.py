@@ -10,7 +10,7 @@ from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.pages.jobs import AGES, Age
 from dibs.dashboard.source import Source
 from dibs.ledger.life import JobSelection
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.outcome import Reason
 
 _ROWS = 50

@@ -10,7 +10,7 @@ from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.source import Source
 from dibs.dashboard.wording import LONGEST, clip, pretty, whole
 from dibs.ledger.life import JobInfo
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 
 class JobQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):

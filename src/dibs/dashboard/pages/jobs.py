@@ -8,8 +8,8 @@ from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import Page, Query, Shown
 from dibs.dashboard.source import Source
 from dibs.ledger.life import STATUSES, JobSelection, Status
-from dibs.message import now_ms
-from dibs.spelling import nearest
+from dibs.model.message import now_ms
+from dibs.text.spelling import nearest
 
 _ROWS = 50
 #: How old at the most, as the address has it.

@@ -10,7 +10,7 @@ A replay resets the state and keeps the runs.
 from __future__ import annotations
 
 from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Enqueued, Interrupted, Noted
-from dibs.message import DEFAULT_KEEP, DEFAULT_PRIORITY
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
 #: States as the tables number them.
 READY, DELAYED, DEAD, DONE, CANCELLED = 0, 1, 3, 4, 5

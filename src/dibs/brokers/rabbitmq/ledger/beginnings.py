@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.ledger.snapshot import Running, Snapshot
-from dibs.message import Message, now_ms
+from dibs.model.message import Message, now_ms
 
 #: Seconds that a run goes on before it is told of.
 _WHILE = 1.0

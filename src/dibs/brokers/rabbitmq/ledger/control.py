@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, Pause, Replayed
 from dibs.brokers.rabbitmq.ledger.stream import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
-from dibs.message import Message, is_its_own, now_ms
+from dibs.model.message import Message, is_its_own, now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -16,7 +16,7 @@ from typing import assert_never
 import msgspec
 
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, body_note
-from dibs.message import Message, now_ms
+from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn, Run
 
 

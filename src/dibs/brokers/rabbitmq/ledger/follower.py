@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.ledger.stream import OWN_ENTRIES, Batch, StreamReader
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.brokers.rabbitmq.link import Link
 from dibs.errors import AccessRefused, BrokerUnavailable, LedgerUnavailable
-from dibs.url import Address
+from dibs.model.url import Address
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -36,7 +36,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
 )
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
 from dibs.ledger import forgetting, tables
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 

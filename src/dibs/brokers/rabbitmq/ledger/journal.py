@@ -30,7 +30,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.answers import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -17,14 +17,14 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.closing import close_with
 from dibs.errors import BrokerBusy
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.ledger.statistics import Failure, Minute, PastRuns
-from dibs.message import now_ms
-from dibs.url import Address
+from dibs.model.message import now_ms
+from dibs.model.url import Address
+from dibs.process.closing import close_with
 
 # Who asks the workers alone does without.
 if TYPE_CHECKING:

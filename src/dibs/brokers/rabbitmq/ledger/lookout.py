@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Replayed
 from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 
 #: Seconds that are read besides, so that no age is too young by a rounding.
 _SLACK = 5

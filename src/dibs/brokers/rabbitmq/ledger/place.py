@@ -11,8 +11,8 @@ import re
 import sqlite3
 from pathlib import Path
 
-from dibs.text import trimmed
-from dibs.url import Address
+from dibs.model.url import Address
+from dibs.text.escaping import trimmed
 
 #: Seconds to wait for another writer.
 _BUSY = 2.0

@@ -31,8 +31,8 @@ from dibs.brokers.rabbitmq.login import heartbeat
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
 from dibs.ledger.life import Ending
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import now_ms
-from dibs.url import Address
+from dibs.model.message import now_ms
+from dibs.model.url import Address
 
 #: How many endings are remembered, and of how many bytes in all.
 _REMEMBERED, _REMEMBERED_BYTES = 10_000, 16 * 1024 * 1024

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq import faults
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.errors import LedgerUnavailable
-from dibs.settings import Keeping
+from dibs.model.settings import Keeping
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dibs.brokers.rabbitmq.channel import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
-from dibs.message import now_ms
+from dibs.model.message import now_ms
 from dibs.moving.ends import Piece, began
 
 #: Seconds by which the clocks of server and movers may differ.

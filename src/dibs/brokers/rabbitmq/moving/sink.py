@@ -11,7 +11,6 @@ from functools import partial
 
 import msgspec
 
-from dibs import limits
 from dibs.brokers.rabbitmq import wire
 from dibs.brokers.rabbitmq.channel import Letter
 from dibs.brokers.rabbitmq.flight import Flight, flight_of
@@ -22,11 +21,12 @@ from dibs.brokers.rabbitmq.moving.proof import Proof
 from dibs.brokers.rabbitmq.publisher import Publisher
 from dibs.brokers.rabbitmq.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable, MessageTooLarge, UsageError
-from dibs.message import Message, now_ms
+from dibs.model import limits
+from dibs.model.message import Message, now_ms
+from dibs.model.names import DEAD_SUFFIX
+from dibs.model.url import Address
 from dibs.moving.ends import Arrivals, Piece
-from dibs.names import DEAD_SUFFIX
 from dibs.outcome import Dead, DeadLetter, is_reason
-from dibs.url import Address
 
 #: A record in the ledger names so many jobs at the most.
 _RECORD_JOBS = 100

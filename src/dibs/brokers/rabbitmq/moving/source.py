@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from dibs.broker import QueueInfo
+from dibs.brokers.contract import QueueInfo
 from dibs.brokers.rabbitmq import faults, wire
 from dibs.brokers.rabbitmq.channel import Channel, Connection
 from dibs.brokers.rabbitmq.copier import Copier, counts_requeues
@@ -32,11 +32,11 @@ from dibs.errors import (
     UnknownQueue,
 )
 from dibs.ledger.snapshot import Snapshot
-from dibs.limits import HEADER_DEPTH
-from dibs.message import new_id, now_ms
+from dibs.model.limits import HEADER_DEPTH
+from dibs.model.message import new_id, now_ms
+from dibs.model.url import Address
 from dibs.moving.ends import Piece, State, apart
-from dibs.notices import warn
-from dibs.url import Address
+from dibs.text.notices import warn
 
 _T = TypeVar("_T")
 

@@ -13,7 +13,7 @@ from typing import Any, Literal
 import msgspec
 
 from dibs.errors import BadArguments
-from dibs.textual import is_textual
+from dibs.model.textual import is_textual
 
 #: Values of these types come back from JSON as they were, without an annotation.
 SCALARS = frozenset((str, int, float, bool, type(None)))

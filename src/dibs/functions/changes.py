@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect as shapes
 
-from dibs import codec
-from dibs.textual import OneOf
+from dibs.model import codec
+from dibs.model.textual import OneOf
 
 _SEQUENCES = (list, tuple, set, frozenset)
 _RECORDS = (shapes.StructType, shapes.DataclassType, shapes.TypedDictType, shapes.NamedTupleType)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.message import LONGEST_DELAY
+from dibs.model.message import LONGEST_DELAY
 
 
 class Backoff(msgspec.Struct, frozen=True, kw_only=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dibs.errors import BadName
-from dibs.notices import warn
+from dibs.text.notices import warn
 
 #: Longest queue name in UTF-8 bytes: it is the last word of an AMQP routing key of 255 bytes, behind the
 #: words of the delay levels.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from dibs.url import mask
+from dibs.model.url import mask
 
 
 def command(name: str, /, *arguments: object, **options: object) -> str:

@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from dibs.errors import BadURL
-from dibs.url import AMBIGUOUS, Address, check_options
+from dibs.model.url import AMBIGUOUS, Address, check_options
 
 _RABBITMQ = {"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"}
 _OPTIONS: dict[str, set[str]] = {

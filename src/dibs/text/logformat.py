@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 FORMAT = "%(asctime)s %(levelname)-7s %(message)s"
 

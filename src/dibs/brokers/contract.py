@@ -30,12 +30,12 @@ from dibs.errors import LedgerUnavailable
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
-from dibs.message import Delivery, Message
+from dibs.model.message import Delivery, Message
+from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
-from dibs.selection import EVERY, Selection
 
 if TYPE_CHECKING:
-    from dibs.facts import Facts
+    from dibs.model.facts import Facts
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02

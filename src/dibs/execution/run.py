@@ -13,16 +13,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from dibs import codec
 from dibs.current import RUNNING, CurrentJob, Watch
 from dibs.errors import BadArguments, ResultPending
-from dibs.exits import FORKS, exit_child, is_success
-from dibs.function import Unreadable
+from dibs.execution.exits import FORKS, exit_child, is_success
+from dibs.execution.lazy import Body, find_unevaluated
+from dibs.functions.function import Unreadable
 from dibs.job import Prepared
-from dibs.lazy import Body, find_unevaluated
 from dibs.listener import Listener
-from dibs.logformat import FORMAT, one_line
-from dibs.message import Message, now_ms
+from dibs.model import codec
+from dibs.model.message import Message, now_ms
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
@@ -38,7 +37,8 @@ from dibs.outcome import (
     clip_error,
 )
 from dibs.task import AnyTask, ErrorKinds, Policy
-from dibs.text import visible
+from dibs.text.escaping import visible
+from dibs.text.logformat import FORMAT, one_line
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import ParamSpec, TypeVar
 
-from dibs.text import visible
+from dibs.text.escaping import visible
 
 P = ParamSpec("P")
 R = TypeVar("R")

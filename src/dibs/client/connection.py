@@ -6,11 +6,11 @@ import math
 import os
 import threading
 
-from dibs.broker import Broker
 from dibs.brokers import connect, read
+from dibs.brokers.contract import Broker
 from dibs.errors import BadOption, StoreUnusable
-from dibs.text import trimmed
-from dibs.url import Address, of_file
+from dibs.model.url import Address, of_file
+from dibs.text.escaping import trimmed
 
 
 class ProcessLock:

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dibs.errors import MessageTooLarge
-from dibs.message import Message
+from dibs.model.message import Message
 
 #: The sender's headers and properties together: half an AMQP frame, which leaves room for dibs' own headers.
 HEADER_BYTES = 64 * 1024

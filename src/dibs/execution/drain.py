@@ -12,14 +12,14 @@ from threading import Event
 
 import msgspec
 
-from dibs.broker import Broker, Consumer, DrainCheck
-from dibs.exits import FORKS, exit_child, is_from_signal
+from dibs.brokers.contract import Broker, Consumer, DrainCheck
+from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.lifespan import Lifespan
+from dibs.execution.run import Call, Runner, Unwatched
 from dibs.ledger.life import Note
-from dibs.lifespan import Lifespan
-from dibs.message import Delivery, now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Outcome, Released, Run
-from dibs.readable import is_readable
-from dibs.run import Call, Runner, Unwatched
+from dibs.process.readable import is_readable
 
 #: Seconds of silence before RabbitMQ, which pushes what it has, is asked whether there is more; and for how long it
 #: may say so and send nothing.

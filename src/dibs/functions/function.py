@@ -16,10 +16,11 @@ from typing import Any
 
 import msgspec
 
-from dibs import habits, notices, textual
-from dibs.codec import ENCODER, SCALARS, contains_nan, find_non_json, no_json_form, one_line
 from dibs.errors import BadArguments, BadTask
-from dibs.module import MAIN, name_program
+from dibs.functions.module import MAIN, name_program
+from dibs.model import textual
+from dibs.model.codec import ENCODER, SCALARS, contains_nan, find_non_json, no_json_form, one_line
+from dibs.text import habits, notices
 
 _Kind = inspect.Parameter
 
@@ -113,7 +114,7 @@ class Signature:
         """The search for changes of each parameter that has no precise annotation and has had no warning yet."""
         if all(decoder.type in tuple(_SURE) for decoder in self._decoders.values()):
             return {}
-        from dibs import changes  # noqa: PLC0415 -- tasks with simple annotations do not need `msgspec.inspect`
+        from dibs.functions import changes  # noqa: PLC0415 -- tasks with simple annotations do not need `msgspec.inspect`
 
         return {
             name: functools.partial(changes.find_change, root=shape)

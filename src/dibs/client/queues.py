@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from dibs.broker import Broker, Queue
+from dibs.brokers.contract import Broker, Queue
 from dibs.errors import BadOption, UnknownQueue
-from dibs.message import Message
-from dibs.names import check_queue_name
+from dibs.model.message import Message
+from dibs.model.names import check_queue_name
 
 QueueType = Literal["quorum", "plain-quorum", "classic"]
 

@@ -10,9 +10,9 @@ from types import ModuleType
 
 from dibs.app import Dibs
 from dibs.errors import AppNotFound
-from dibs.module import find_module
+from dibs.functions.module import find_module
+from dibs.model.url import mask
 from dibs.outcome import clip_error
-from dibs.url import mask
 
 
 def load_app(place: str) -> Dibs:

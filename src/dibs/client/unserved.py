@@ -13,9 +13,9 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 
-from dibs import notices
-from dibs.broker import Broker
+from dibs.brokers.contract import Broker
 from dibs.errors import DibsError
+from dibs.text import notices
 
 #: Seconds that callers wait for an answer, counted from when the question was asked.
 PATIENCE = 1.0

@@ -8,7 +8,7 @@ import re
 import msgspec
 
 from dibs.errors import BadURL
-from dibs.text import trimmed
+from dibs.text.escaping import trimmed
 
 _FORMS = "sqlite:///file.db, sqlite:////absolute/file.db, amqp://user:password@host/vhost, amqps://… or memory://"
 

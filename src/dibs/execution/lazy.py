@@ -17,7 +17,7 @@ from threading import Thread
 from types import CellType, FunctionType
 from typing import Any
 
-from dibs.codec import SCALARS
+from dibs.model.codec import SCALARS
 
 #: Most decorators that are followed, and most items of a result that are inspected.
 _MOST = 100

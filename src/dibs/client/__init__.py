@@ -1,0 +1,1 @@
+"""The app's side of a broker: its connection and its queues."""

@@ -1,0 +1,1 @@
+"""Runs one job in this process, for a worker and for `app.drain()`."""

@@ -1,0 +1,1 @@
+"""Inspects the functions of users: their names, parameters and annotations."""

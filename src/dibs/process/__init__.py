@@ -1,0 +1,1 @@
+"""Resources of the process: threads, descriptors, and cleanup at exit."""

@@ -1,0 +1,1 @@
+"""Text for people: escaping, warnings, hints and suggested commands."""
