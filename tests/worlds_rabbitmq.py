@@ -14,10 +14,10 @@ from pika.adapters.blocking_connection import BlockingChannel
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.topology import Names
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.topology import Names
 from tests.rabbit_node import Node
 
 

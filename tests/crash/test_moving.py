@@ -18,7 +18,7 @@ import pika
 import pytest
 
 from dibs.brokers.contract import Broker
-from dibs.brokers.rabbitmq.channel import Channel
+from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable, UnknownQueue, UsageError
 from dibs.model.message import Delivery, Message
 from dibs.moving.mover import Mover
@@ -467,7 +467,7 @@ def test_a_queue_that_the_server_wrongly_counts_as_empty_is_moved(down, monkeypa
         return declared
 
     monkeypatch.setattr(Channel, "look", count_nothing)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.moving.haul._AHEAD", 10)  # so that they cannot all arrive at once
+    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.browser._AHEAD", 10)  # so that they cannot all arrive at once
     mover = down.mover()
     mover.run(["mail"])
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.flight import flight_of
+from dibs.brokers.rabbitmq.queues.batch import flight_of
 from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
 from tests.crash.conftest import Stage

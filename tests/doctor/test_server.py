@@ -15,7 +15,7 @@ import pytest
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue
-from dibs.brokers.rabbitmq.topology import ARGUMENTS, QUORUM
+from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, QUORUM
 from dibs.doctor.finding import Finding
 from dibs.model.message import new_id
 from dibs.outcome import Dead

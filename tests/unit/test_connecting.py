@@ -12,7 +12,7 @@ import pytest
 from pika import frame, spec
 
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.channel import Channel
+from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from tests.proxy import Proxy
 from tests.waiting import PATIENCE, until

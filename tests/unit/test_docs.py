@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import pytest
 
-from dibs.brokers.rabbitmq import wire
+from dibs.brokers.rabbitmq.queues import wire
 from dibs.cli.main import _parser
 
 ROOT = Path(__file__).parent.parent.parent

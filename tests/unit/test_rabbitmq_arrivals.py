@@ -8,9 +8,9 @@ from typing import cast
 
 import pytest
 
-from dibs.brokers.rabbitmq.arrivals import Arrival, Arrivals
-from dibs.brokers.rabbitmq.channel import Channel
-from dibs.brokers.rabbitmq.sieve import Sieve
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.deliveries import Arrival, Arrivals
+from dibs.brokers.rabbitmq.amqp.frames import Sieve
 
 CONSUMED, OTHER = 1, 2
 PROPERTIES = b"\x08\x00\x04dibs"

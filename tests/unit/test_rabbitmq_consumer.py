@@ -15,11 +15,11 @@ from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq import fields
-from dibs.brokers.rabbitmq.bell import Bell
-from dibs.brokers.rabbitmq.channel import Connection
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.holds import Holds
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.settlement import Holds
+from dibs.brokers.rabbitmq.queues.wakeup import Bell
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.proxy import Proxy

@@ -10,7 +10,7 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq.copier import Copier
+from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.errors import AccessRefused, BrokerBusy
 from dibs.model.selection import Selection
 from tests.rabbit_releases import RELEASE
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.releases
 
 @pytest.fixture
 def world(rabbit_node, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.walk._QUIET", 0.005)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.deadscan._QUIET", 0.005)
     with closing(RabbitWorld(rabbit_node)) as made:
         yield made
 

@@ -4,7 +4,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from dibs.brokers.rabbitmq import walk
+from dibs.brokers.rabbitmq.admin import deadscan as walk
 from dibs.errors import BrokerError
 from tests.unit.test_rabbitmq_dead import open_empty, seen
 from tests.unit.test_rabbitmq_delivery_limit import publish

@@ -4,7 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq import feed, intake
+from dibs.brokers.rabbitmq.queues import receiver as intake
+from dibs.brokers.rabbitmq.queues import subscription as feed
 from dibs.outcome import Done
 from tests.waiting import job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld

@@ -19,12 +19,13 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq import RabbitBroker, channel, link, login
-from dibs.brokers.rabbitmq.channel import Channel, Confirm
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.flight import flight_of
-from dibs.brokers.rabbitmq.publisher import Publisher
-from dibs.brokers.rabbitmq.topology import Topology
+from dibs.brokers.rabbitmq import RabbitBroker
+from dibs.brokers.rabbitmq.amqp import channel, link, login
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm
+from dibs.brokers.rabbitmq.queues.batch import flight_of
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.errors import (
     AccessRefused,
     BadName,
@@ -105,7 +106,7 @@ def noted(method: Callable[..., Any], calls: list[object]) -> Callable[..., Any]
 def test_a_handover_that_is_never_answered_holds_up_no_other(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._LAST_ANSWERS", 3600.0)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LAST_ANSWERS", 3600.0)
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
@@ -126,7 +127,7 @@ def test_a_handover_that_is_never_answered_holds_up_no_other(
 def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._LAST_ANSWERS", 0.5)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LAST_ANSWERS", 0.5)
     declare_small(world)
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
@@ -158,7 +159,7 @@ def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, seconds in {"_STALE": 0.1, "_LONGEST_STALE": 0.2, "_LAST_ANSWERS": 0.05}.items():
-        monkeypatch.setattr(f"dibs.brokers.rabbitmq.publisher.{name}", seconds)
+        monkeypatch.setattr(f"dibs.brokers.rabbitmq.queues.producer.{name}", seconds)
     declare_small(world)
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
@@ -578,16 +579,16 @@ def test_the_delay_level_that_was_made_last_is_an_empty_one(
     """Killed within two seconds, the server comes back without what the queue had that it made last."""
     broker = world.open()
 
-    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 3)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 3)
     broker.send([job("a", delay=60)])
     assert [world.exists(f"dibs.delay.{number:02}") for number in range(4)] == [True, True, True, False]
-    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 5)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 5)
     broker.send([job("a", delay=60)])
     assert world.exists("dibs.delay.03")
 
 
 def test_a_delayed_job_whose_queue_is_gone_is_kept(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 1)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 1)
     broker = world.open()
     broker.send([job("eu.mail", delay=3.0)])  # declares the queue and the delay levels
     until(lambda: broker.queues()[0].ready == 1)

@@ -6,10 +6,10 @@ import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from dibs.brokers.rabbitmq.moving.haul import Haul
+from dibs.brokers.rabbitmq.admin.browser import Haul
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.channel import Channel
+    from dibs.brokers.rabbitmq.amqp.channel import Channel
 
 _NOTHING = SimpleNamespace(data=b"")
 

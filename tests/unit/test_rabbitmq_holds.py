@@ -16,10 +16,11 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq import RabbitBroker, feed
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.hold import Hold
-from dibs.brokers.rabbitmq.returns import Returns
+from dibs.brokers.rabbitmq import RabbitBroker
+from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.held import Hold
+from dibs.brokers.rabbitmq.queues.requeues import Returns
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn

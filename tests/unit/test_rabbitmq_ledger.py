@@ -19,10 +19,10 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.channel import Connection
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.hold import Lane
-from dibs.brokers.rabbitmq.ledger import control, entries, journal, outcomes, stream, streams
+from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
+from dibs.brokers.rabbitmq.ledger import reader as stream
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
@@ -37,8 +37,10 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Replayed,
 )
 from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
-from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
-from dibs.brokers.rabbitmq.link import Link
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
+from dibs.brokers.rabbitmq.queues import outcomes
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.held import Lane
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.life import Note, Progress
 from dibs.model.message import Delivery, Message, now_ms
@@ -52,7 +54,7 @@ from tests.waiting import PATIENCE, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.ledger.answers import Answers
+    from dibs.brokers.rabbitmq.ledger.notifications import Answers
     from dibs.brokers.rabbitmq.ledger.streams import Streams
 
 _E = TypeVar("_E", bound=Entry)
@@ -576,7 +578,7 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.2)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._JOURNAL_TIMEOUT", 0.0)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(3)))
@@ -689,7 +691,7 @@ def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.05)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.publisher._JOURNAL_TIMEOUT", 0.0)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(journal, "MOST_BYTES", 5000)
     monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
     broker = world.open()
@@ -723,7 +725,7 @@ def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> Non
     code = (
         "import sys\n"
         "from dibs.brokers import connect\n"
-        "from dibs.brokers.rabbitmq import publisher\n"
+        "from dibs.brokers.rabbitmq.queues import producer as publisher\n"
         "from dibs.model.message import Message\n"
         "publisher._JOURNAL_TIMEOUT = 50\n"
         "broker = connect(sys.argv[1], namespace=sys.argv[2])\n"

@@ -12,9 +12,9 @@ from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq import feed
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.hold import Lane
+from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.held import Lane
 from dibs.errors import BrokerError
 from dibs.outcome import Done
 from tests.rabbit_node import Node

@@ -22,7 +22,7 @@ from dibs.brokers.rabbitmq.ledger import entries, index, ledger
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Entry
 from dibs.brokers.rabbitmq.ledger.index import Index
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
-from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
 from dibs.ledger.life import JobSelection
 from dibs.model.message import new_id, now_ms
@@ -187,7 +187,7 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.follower._DEAD_AFTER", 0.2)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.place._BUSY", 0.2)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.indexfile._BUSY", 0.2)
     mine = world.open()
     begin = "b.ledger._follower()._index._connection.execute('BEGIN IMMEDIATE')\n" if is_writing else ""
     end = "b.ledger._follower()._index._connection.execute('COMMIT')\n" if is_writing else ""

@@ -15,9 +15,9 @@ from pika import exceptions
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq import renewal
-from dibs.brokers.rabbitmq.channel import Channel, Connection
-from dibs.brokers.rabbitmq.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.queues import renewal
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from tests.proxy import Proxy
 from tests.rabbit_node import Node

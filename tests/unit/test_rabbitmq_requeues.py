@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq import records
+from dibs.brokers.rabbitmq.queues import republisher as records
 from dibs.outcome import Done, Released
 from dibs.worker.crashes import OF_ANY_CAUSE, judge_return
 from tests.waiting import is_idle_while_full, job, receive, until

@@ -12,9 +12,10 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.rabbitmq.channel import Channel, Connection
-from dibs.brokers.rabbitmq.ledger import replies, roll
-from dibs.brokers.rabbitmq.ledger.roll import Roll
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.ledger import presence as roll
+from dibs.brokers.rabbitmq.ledger import replies
+from dibs.brokers.rabbitmq.ledger.presence import Roll
 from dibs.errors import BrokerBusy
 from dibs.ledger.life import JobSelection
 from tests.conformance.asking import snapshot

@@ -12,9 +12,9 @@ import pika
 import pytest
 from pika.adapters.blocking_connection import BlockingChannel
 
-from dibs.brokers.rabbitmq.channel import Channel, Connection
-from dibs.brokers.rabbitmq.ledger.stream import Batch, StreamReader, end_of, offset_at
-from dibs.brokers.rabbitmq.link import Link
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.url import parse
 from tests.rabbit_node import Node

@@ -9,7 +9,8 @@ import pytest
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq import probe, topology
+from dibs.brokers.rabbitmq.amqp import probe
+from dibs.brokers.rabbitmq.queues import topology
 from dibs.errors import BrokerUnavailable, QueueMismatch
 from tests.waiting import job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld
@@ -105,7 +106,7 @@ def test_only_new_work_queues_get_the_timeout_for_lost_nodes(world, caplog):
 
 
 def test_a_delayed_job_does_not_wait_for_a_later_one_of_high_priority(world, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 1)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 1)
     monkeypatch.setattr(topology, "_STEP_MS", 3_600_000)  # the level keeps the urgent job for an hour
     broker = world.open()
     broker.send([job("b", delay=1)])
@@ -122,7 +123,7 @@ def test_a_delayed_job_does_not_wait_for_a_later_one_of_high_priority(world, mon
 
 @pytest.mark.parametrize("has_old_levels", [False, True])
 def test_a_delayed_job_keeps_its_high_priority_without_declaring(world, monkeypatch, has_old_levels):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.flight.steps_until", lambda _: 5)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 5)
     if has_old_levels:
         monkeypatch.setattr(topology, "splits_levels", lambda _: False)
     broker = world.open()

@@ -14,11 +14,11 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.flight import Flight
 from dibs.brokers.rabbitmq.ledger import replies
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _Question
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
-from dibs.brokers.rabbitmq.publisher import Publisher
+from dibs.brokers.rabbitmq.queues.batch import Flight
+from dibs.brokers.rabbitmq.queues.producer import Publisher
 from dibs.errors import DibsError, LedgerUnavailable
 from dibs.ledger.life import Ending
 from dibs.model.message import new_id, now_ms

@@ -8,7 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from dibs.brokers.rabbitmq import fields, plainform, wire
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.queues import fastpath as plainform
+from dibs.brokers.rabbitmq.queues import wire
 from dibs.model.message import Message, new_id
 from dibs.outcome import ERROR_BYTES
 

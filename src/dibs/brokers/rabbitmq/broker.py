@@ -16,15 +16,16 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
-from dibs.brokers.rabbitmq import capabilities, faults
-from dibs.brokers.rabbitmq.channel import Channel, Connection
-from dibs.brokers.rabbitmq.flight import Flight, enqueued_by, flight_of
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.probe import PATIENCE, Probe, ask_each
-from dibs.brokers.rabbitmq.topology import LOST, Names, Topology
+from dibs.brokers.rabbitmq.queues import capabilities
+from dibs.brokers.rabbitmq.queues.batch import Flight, enqueued_by, flight_of
+from dibs.brokers.rabbitmq.queues.topology import LOST, Names, Topology
 from dibs.errors import BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
 from dibs.ledger.ledger import Ledger
 from dibs.model import limits, settings
@@ -38,12 +39,12 @@ from dibs.process.closing import close_with
 
 # What only some need is imported by who needs it: all of it together takes longer than to ask the ledger something.
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.consumer import RabbitConsumer
-    from dibs.brokers.rabbitmq.deadletters import DeadLetters
+    from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters
+    from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
+    from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
-    from dibs.brokers.rabbitmq.moving.sink import RabbitSink
-    from dibs.brokers.rabbitmq.moving.source import RabbitSource
-    from dibs.brokers.rabbitmq.publisher import Publisher
+    from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+    from dibs.brokers.rabbitmq.queues.producer import Publisher
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -119,8 +120,8 @@ class RabbitBroker:
 
     def consume(self, queues: Sequence[str], *, limit: int) -> RabbitConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""
-        from dibs.brokers.rabbitmq.consumer import RabbitConsumer  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.intake import Intake  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.queues.receiver import Intake  # noqa: PLC0415
 
         topology = Topology(self._names, self._types, may_declare=self._may_declare)
         streams = self._streams if self._has_ledger else None
@@ -230,7 +231,8 @@ class RabbitBroker:
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at what there is in the server, and ask its management API where that is. See `Broker.examine`."""
         del is_deep
-        from dibs.brokers.rabbitmq import examination, management  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin import diagnosis as examination  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin import management  # noqa: PLC0415
 
         streams = self._streams.arguments() if self._has_ledger else {}
         server = examination.Examination(self._address, self._names, queues, streams=streams).look(self._timeout)
@@ -251,7 +253,7 @@ class RabbitBroker:
 
     def source(self) -> RabbitSource:
         """Return it as the source of a move."""
-        from dibs.brokers.rabbitmq.moving.source import RabbitSource  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.move_source import RabbitSource  # noqa: PLC0415
 
         return RabbitSource(
             self._address,
@@ -266,7 +268,7 @@ class RabbitBroker:
 
     def sink(self) -> RabbitSink:
         """Return it as the target of a move."""
-        from dibs.brokers.rabbitmq.moving.sink import RabbitSink  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink  # noqa: PLC0415
 
         return RabbitSink(
             self._address,
@@ -294,7 +296,7 @@ class RabbitBroker:
         """Return this process's publisher, made at its first use."""
         with self._own_lock():
             if self._open_publisher is None or not self._open_publisher.link.is_alive:
-                from dibs.brokers.rabbitmq.publisher import Publisher  # noqa: PLC0415
+                from dibs.brokers.rabbitmq.queues.producer import Publisher  # noqa: PLC0415
 
                 patience = min(PATIENCE, self._timeout / 2)
                 topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
@@ -324,8 +326,8 @@ class RabbitBroker:
             publisher.tell_ledger()
 
     def _dead_letters(self, queue: str) -> DeadLetters:
-        from dibs.brokers.rabbitmq.deadletters import DeadLetters  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.walk import Walk  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.deadscan import Walk  # noqa: PLC0415
 
         walk = partial(Walk, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout)
         orders = self._orders if self._has_ledger else None

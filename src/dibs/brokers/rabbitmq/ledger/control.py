@@ -12,11 +12,12 @@ from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq import faults, fields
-from dibs.brokers.rabbitmq.channel import Channel, Confirm, Connection, Encoded, Letter
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Encoded, Letter
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, Pause, Replayed
-from dibs.brokers.rabbitmq.ledger.stream import Batch, Start, StreamReader, end_of, offset_at
+from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
 from dibs.model.message import Message, is_its_own, now_ms

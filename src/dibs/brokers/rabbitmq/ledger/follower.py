@@ -20,13 +20,13 @@ from typing import Any, TypeVar
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.rabbitmq import faults
-from dibs.brokers.rabbitmq.channel import Connection
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken, digest_of
-from dibs.brokers.rabbitmq.ledger.place import Claim, identity_of, path_of, remove
-from dibs.brokers.rabbitmq.ledger.stream import OWN_ENTRIES, Batch, StreamReader, end_of
+from dibs.brokers.rabbitmq.ledger.indexfile import Claim, identity_of, path_of, remove
+from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
-from dibs.brokers.rabbitmq.link import Link
 from dibs.errors import AccessRefused, BrokerUnavailable, LedgerUnavailable
 from dibs.model.url import Address
 

@@ -18,8 +18,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.ledger import counting, entries, lostruns, place, rows
-from dibs.brokers.rabbitmq.ledger.account import CANCELLED, DONE, Account
+from dibs.brokers.rabbitmq.ledger import entries, lostruns, rows
+from dibs.brokers.rabbitmq.ledger import indexfile as place
+from dibs.brokers.rabbitmq.ledger import statistics as counting
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
@@ -34,6 +35,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Purged,
     Replayed,
 )
+from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, Account
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
 from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms

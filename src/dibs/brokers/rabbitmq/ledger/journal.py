@@ -23,12 +23,13 @@ from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq import faults, fields
-from dibs.brokers.rabbitmq.channel import Channel, Confirm, Connection, Letter
-from dibs.brokers.rabbitmq.chores import Chores
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.background import Chores
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Letter
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.answers import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
+from dibs.brokers.rabbitmq.ledger.notifications import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.model.message import now_ms
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Iterable
 
-from dibs.brokers.rabbitmq.ledger.account import READY, Account, Beginning
+from dibs.brokers.rabbitmq.ledger.history import READY, Account, Beginning
 
 # Both are served by dibs_runs_of.
 _ENDED = """

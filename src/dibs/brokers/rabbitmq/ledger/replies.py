@@ -20,14 +20,15 @@ import msgspec
 import pika
 from pika import exceptions
 
-from dibs.brokers.rabbitmq import faults, fields
-from dibs.brokers.rabbitmq.channel import Channel, Connection, Encoded
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.lookout import Lookout
+from dibs.brokers.rabbitmq.ledger.results import Lookout
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
-from dibs.brokers.rabbitmq.link import Link
-from dibs.brokers.rabbitmq.login import heartbeat
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
 from dibs.ledger.life import Ending
 from dibs.ledger.snapshot import Snapshot

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.account import CANCELLED, DELAYED, DONE, READY, Account, Beginning
 from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Account, Beginning
 
 #: Those of `dibs_jobs` that an index fills, in the order of `to_columns`.
 COLUMNS = (

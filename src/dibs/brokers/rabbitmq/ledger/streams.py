@@ -16,9 +16,9 @@ from collections.abc import AsyncIterator, Mapping
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq import faults
-from dibs.brokers.rabbitmq.channel import Channel, Connection
-from dibs.brokers.rabbitmq.topology import Names
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import LedgerUnavailable
 from dibs.model.settings import Keeping
 

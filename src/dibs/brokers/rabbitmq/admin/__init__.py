@@ -1,0 +1,1 @@
+"""Operations on whole queues: dead letters, `dibs move` and `dibs doctor`."""

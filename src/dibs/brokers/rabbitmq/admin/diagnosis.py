@@ -1,0 +1,319 @@
+"""Looks at what there is in a server, for `dibs doctor`. Changes nothing, on a connection of its own.
+
+Rights and forms are found out by asking for what the server refuses whatever the answer: it says first what is not
+allowed, then what does not fit. Knows facts, not what is wrong with them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple, cast
+
+import msgspec
+from pika import ConnectionParameters, exceptions
+
+from dibs.brokers.contract import Queue
+from dibs.brokers.rabbitmq.admin.copier import requeue_all
+from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import login
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Letter, connect
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each
+from dibs.brokers.rabbitmq.ledger.streams import STREAM
+from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
+from dibs.errors import AccessRefused, BrokerUnavailable
+from dibs.model.facts import Denial, Difference, Right, ServerFacts
+from dibs.model.url import Address
+
+#: Seconds that the server may take to say that it takes a message, or why not.
+_ALARM_TIMEOUT = 3.0
+#: Seconds that an empty queue may take to confirm that it is empty, and that closing its connection may take.
+_LEADER_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 2.0
+#: Seconds for all questions, once the server has answered: they take dozens of round trips.
+_LONGEST = 60.0
+#: The server refuses both, behind its look at the rights: a queue is not made, nothing is consumed.
+_NO_QUEUE = {"x-expires": 0}
+_NO_CONSUMER = {"x-priority": "none"}
+_DIFFERENCE = re.compile(r"inequivalent arg '([^']+)' for .*?: received (.*?) but current is (.*)", re.DOTALL)
+
+
+class _Reply(NamedTuple):
+    """What the server said to one method: a refusal, or code 0."""
+
+    code: int
+    text: str
+
+
+class Examination:
+    """One look at one namespace."""
+
+    def __init__(
+        self, address: Address, names: Names, queues: Sequence[Queue], *, streams: Mapping[str, Mapping[str, Any]]
+    ) -> None:
+        """Look at nothing yet.
+
+        Args:
+            address: of the server.
+            names: of the namespace.
+            queues: that are looked at.
+            streams: those of the ledger by name, with the arguments that they ought to have; none: it is not used.
+        """
+        self._address = address
+        self._names = names
+        self._queues = queues
+        self._streams = streams
+
+    def look(self, timeout: float) -> ServerFacts:
+        """Return what there is.
+
+        Raises:
+            BrokerError: the server can't be reached, or lets this login do nothing.
+        """
+        link = Link(self._address, "doctor", self)
+        try:
+            link.run(Channel.open, timeout, "being examined")
+            return link.run(self._look, _LONGEST, "being examined")
+        finally:
+            link.close()
+
+    # What follows runs on the I/O thread.
+
+    def on_open(self, connection: Connection) -> None:
+        """Do nothing: `look` asks."""
+
+    def on_lost(self, error: BaseException) -> None:
+        """Do nothing: `look` is told."""
+
+    def on_refused(self, error: AccessRefused) -> None:
+        """Do nothing: `look` is told."""
+
+    async def _look(self, connection: Connection) -> ServerFacts:
+        names = self._names
+        depths, unavailable = await self._survey(connection)
+        has_exchange, has_reply, has_roll = await asyncio.gather(
+            *(_has_exchange(connection, name) for name in (names.exchange, names.reply, names.roll))
+        )
+        streams = [name for name in self._streams if name in depths]
+        there = [queue for queue in self._queues if names.stored(queue.name) in depths]
+        is_fresh = not (has_exchange or depths or unavailable)
+        ways = {names.roll: has_roll, names.reply: has_reply}
+        denials = await self._denials(connection, there, streams, [way for way in ways if ways[way]])
+        differences = await asyncio.gather(*(self._compare(connection, queue, depths) for queue in there))
+        other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
+        missing_levels, other_levels = await self._levels(connection, depths, unavailable)
+        return ServerFacts(
+            version=str((connection.server_properties or {}).get("version", "0")),
+            user=login.credentials(self._address)[0],
+            virtual_host=self._address.path or "/",
+            prefix=names.exchange.removesuffix("dibs"),
+            is_fresh=is_fresh,
+            unavailable=unavailable,
+            differences=[each for pair in differences for each in pair] + other_levels,
+            denials=denials,
+            missing_levels=missing_levels,
+            lost=depths.get(names.lost_queue, 0),
+            missing_streams=[name for name in self._streams if name not in streams and name not in unavailable],
+            other_streams=[each for each in other_streams if each is not None],
+            has_ledger=names.ledger in streams,
+            missing_exchanges=[way for way in ways if not ways[way]],
+            alarm=await _alarm(connection, names.exchange if has_exchange else "amq.direct"),  # last: it may block
+        )
+
+    async def _survey(self, connection: Connection) -> tuple[dict[str, int], dict[str, str]]:
+        """Return the number of messages in each queue that exists, and the error of each one that is unavailable."""
+        names = self._names
+        asked = [name for queue in self._queues for name in _pair(names, queue)]
+        asked += [names.ledger, names.control, names.lost_queue, *map(names.level, range(LEVELS))]
+        depths, unavailable = {}, {}
+        answers = await ask_each(asked, partial(Probe().depth, connection))
+        blank = [name for queue in self._queues if answers[name := names.stored(queue.name)] == (0, 0)]
+        checked = await ask_each(blank, partial(_check_leader, connection))
+        answers |= {name: error for name, error in checked.items() if isinstance(error, BrokerUnavailable)}
+        for name, answer in answers.items():
+            if isinstance(answer, BrokerUnavailable):
+                unavailable[name] = str(answer)
+            elif answer is not None:  # a login that may not ask (from 4.3 on) assumes that the queue exists
+                depths[name] = answer[0] if isinstance(answer, tuple) else 0
+        return depths, unavailable
+
+    async def _compare(self, connection: Connection, queue: Queue, existing: Collection[str]) -> list[Difference]:
+        """Declare a queue that is there as dibs would, and its dead letters: the server says what differs."""
+        stored, dead = _pair(self._names, queue)
+        found = [await _work_queue_difference(connection, stored, queue.type)]
+        if dead in existing:
+            found.append(await _difference(connection, dead, QUORUM))
+        return [each for each in found if each is not None]
+
+    async def _denials(
+        self, connection: Connection, there: Sequence[Queue], streams: Sequence[str], exchanges: Sequence[str]
+    ) -> list[Denial]:
+        """Return what a worker of these queues, or whoever asks it how it is, needs and this login lacks."""
+        names = self._names
+        stored = [names.stored(queue.name) for queue in there]
+        asked = [_denial(connection, "write", names.exchange)]
+        asked += [_denial(connection, "read", name) for name in (*stored, *streams)]
+        asked += [_denial(connection, "write", name) for name in streams]
+        asked += [_denial(connection, "configure", name) for queue in there for name in _pair(names, queue)]
+        asked += [_denial(connection, "configure", f"{name}.x") for name in (names.roll, names.reply)]
+        for exchange in exchanges:
+            asked += [_denial(connection, "write", exchange), _denial_to_bind(connection, exchange, names.exchange)]
+        return [denial for denial in await asyncio.gather(*asked) if denial is not None]
+
+    async def _levels(
+        self, connection: Connection, existing: Collection[str], unavailable: Collection[str]
+    ) -> tuple[list[str], list[Difference]]:
+        """Return the delay levels that are missing, and those of another form."""
+        levels = [self._names.level(number) for number in range(LEVELS)]
+        is_whole = [
+            name in unavailable or (name in existing and await _has_exchange(connection, name)) for name in levels
+        ]
+        if not any(is_whole):
+            return [], []
+        highest = max(number for number, found in enumerate(is_whole) if found)
+        missing = [name for name, found in zip(levels[:highest], is_whole, strict=False) if not found]
+        ends = (self._names.due, self._names.lost)
+        missing += [name for name in ends if not await _has_exchange(connection, name)]
+        compared = await asyncio.gather(
+            *(
+                _difference(connection, name, level_arguments(self._names, number))
+                for number, (name, found) in enumerate(zip(levels, is_whole, strict=True))
+                if found and name in existing
+            )
+        )
+        return missing, [each for each in compared if each is not None]
+
+
+def _pair(names: Names, queue: Queue) -> tuple[str, str]:
+    return names.stored(queue.name), names.dead(queue.name)
+
+
+async def _check_leader(shared: Connection, name: str) -> None:
+    """Raise `BrokerUnavailable` if a queue that counts no messages and no consumers does so because it has no leader.
+
+    Only asking for a message shows that. The server may answer by closing the connection, so this opens its own.
+    """
+    closed = asyncio.Event()
+    try:
+        connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
+    except (exceptions.AMQPError, ConnectionError):
+        return  # a connection limit says nothing about the queue
+    try:
+        channel = await Channel.open(connection)
+        if await asyncio.wait_for(channel.get(name), _LEADER_TIMEOUT):  # it arrived just now
+            await requeue_all(channel, name)
+    except (exceptions.AMQPError, TimeoutError) as error:
+        if isinstance(error, TimeoutError) or faults.code_of(error) == faults.INTERNAL_ERROR:
+            raise BrokerUnavailable(f"Queue {name!r} has no leader. Most of its replicas must be running.") from error
+    finally:
+        if connection.is_open:
+            connection.close()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(closed.wait(), _CLOSE_TIMEOUT)
+        if not connection.is_closed:
+            connection.abort()
+
+
+async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
+    """Call a method on a channel of its own, which the server may close."""
+    channel = await Channel.open(connection)
+    try:
+        await channel.call(getattr(channel.raw, method), **arguments)
+    except exceptions.ChannelClosedByBroker as error:
+        return _Reply(faults.code_of(error), faults.text_of(error))
+    await channel.close()
+    return _Reply(0, "")
+
+
+async def _has_exchange(connection: Connection, name: str) -> bool:
+    return (await _try(connection, "exchange_declare", exchange=name, passive=True)).code != faults.NOT_FOUND
+
+
+async def _difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
+    reply = await _try(connection, "queue_declare", queue=name, durable=True, arguments=arguments)
+    if reply.code != faults.PRECONDITION_FAILED or (said := _DIFFERENCE.search(reply.text)) is None:
+        return None  # it is as it should be; or this login may not ask, which `denials` tells
+    argument, wanted, found = said.group(1), _value(said[2]), _value(said[3])
+    if argument == "x-queue-type" and found == "none":
+        found = "classic"  # what a queue is that says nothing
+    return Difference(name=name, argument=argument, wanted=wanted, found=found)
+
+
+async def _work_queue_difference(connection: Connection, name: str, wanted_type: str) -> Difference | None:
+    """Compare a work queue with the type that the app expects, and find the type that fits it instead."""
+    difference = await _difference(connection, name, ARGUMENTS[wanted_type])
+    if difference is None:
+        return None
+    for kind, arguments in (*ARGUMENTS.items(), ("quorum", QUORUM)):
+        if await _difference(connection, name, arguments) is None:
+            return None if kind == wanted_type else msgspec.structs.replace(difference, fitting_type=kind)
+    return difference
+
+
+async def _stream_difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
+    """Compare a stream, its type first: of several differences the server tells one only."""
+    other = await _difference(connection, name, STREAM)
+    if other is not None and other.argument == "x-queue-type":
+        return other
+    return await _difference(connection, name, arguments)
+
+
+def _value(text: str) -> str:
+    """Return a value without the server's words around it: "the value 'quorum' of type 'longstr'"."""
+    quoted = re.search(r"'([^']*)'", text)
+    return quoted[1] if quoted else text.strip()
+
+
+async def _denial(connection: Connection, right: Right, name: str) -> Denial | None:
+    """Ask for what takes this right, and can't be done besides."""
+    match right:
+        case "configure":
+            ask = partial(_try, connection, "queue_declare", queue=name, durable=True, arguments=_NO_QUEUE)
+        case "read":
+            ask = partial(
+                _try, connection, "basic_consume", queue=name, on_message_callback=_ignore, arguments=_NO_CONSUMER
+            )
+        case "write":  # there is no such binding, which is no error
+            key = os.urandom(8).hex()
+            ask = partial(_try, connection, "exchange_unbind", destination=name, source="amq.fanout", routing_key=key)
+    reply = await ask()
+    is_denied = reply.code == faults.ACCESS_REFUSED and f"'{name}'" in reply.text
+    return Denial(right=right, name=name) if is_denied else None
+
+
+async def _denial_to_bind(connection: Connection, exchange: str, written: str) -> Denial | None:
+    """Ask for what takes the right to read an exchange: there is no such binding either."""
+    key = os.urandom(8).hex()
+    reply = await _try(connection, "exchange_unbind", destination=written, source=exchange, routing_key=key)
+    is_denied = reply.code == faults.ACCESS_REFUSED and f"'{exchange}'" in reply.text
+    return Denial(right="read", name=exchange) if is_denied else None
+
+
+def _ignore(*_: Any) -> None:
+    """Take a message that can't come."""
+
+
+async def _alarm(connection: Connection, exchange: str) -> str | None:
+    """Publish what leads nowhere, and return what the server says where it takes nothing; None: it takes it."""
+    said: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+
+    def tell(reason: str | None) -> None:
+        if not said.done():
+            said.set_result(reason)
+
+    connection.add_on_connection_blocked_callback(lambda _, frame: tell(str(frame.method.reason)))
+    channel = await Channel.open(connection)
+    channel.watch(lambda _: tell(None))  # it was refused, but taken in
+    await channel.confirm(lambda _: tell(None))
+    header = fields.encode({"app_id": "dibs"})
+    channel.publish([Letter(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b"", "")])
+    try:
+        async with asyncio.timeout(_ALARM_TIMEOUT):
+            return await said
+    except TimeoutError:
+        return f"it gave no answer within {_ALARM_TIMEOUT:g} s to a message"

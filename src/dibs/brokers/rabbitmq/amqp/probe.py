@@ -1,0 +1,117 @@
+"""Requests about one queue that do not hang when the queue is unavailable.
+
+If a queue's node is down, RabbitMQ leaves a declare unanswered for over a minute. A queue counts as unavailable only
+if it stays silent while the server answers other requests, so a slow network is not mistaken for a bad queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
+
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.errors import BrokerError, BrokerUnavailable
+
+_T = TypeVar("_T")
+
+#: Seconds that a queue may take to answer, beyond the time that the server itself takes.
+PATIENCE = 2.0
+#: Seconds before a silent queue is asked again. Each unanswered request occupies a channel.
+_REST = 30.0
+#: The most queues that are asked at the same time.
+_AT_ONCE = 16
+
+
+class Probe:
+    """Asks queues and remembers the silent ones. Used on one I/O thread."""
+
+    def __init__(self, patience: float = PATIENCE) -> None:
+        self._patience = patience
+        #: The unanswered request of each silent queue, and the time from which the queue may be asked again.
+        self._silent: dict[str, tuple[asyncio.Task[Any], float]] = {}
+
+    async def depth(self, connection: Connection, name: str) -> tuple[int, int] | None:
+        """Return a queue's numbers of ready messages and of consumers, or None if it does not exist.
+
+        Raises:
+            BrokerUnavailable: the queue is down, silent, or exclusive to another connection.
+            AMQPError: the server refused the request, or the connection was lost.
+        """
+        request = await self._send(connection, name, passive=True)
+        try:
+            declared = await self._wait(connection, name, request, self._patience)
+        except exceptions.ChannelClosedByBroker as error:
+            if error.reply_code == faults.NOT_FOUND:
+                return None
+            raise
+        return declared.message_count, declared.consumer_count
+
+    async def declare(self, connection: Connection, name: str, arguments: dict[str, Any]) -> None:
+        """Declare a durable queue. Raises as `depth` does."""
+        request = await self._send(connection, name, durable=True, arguments=arguments)
+        await asyncio.wait([request], timeout=self._patience / 4)
+        if not request.done():
+            # Creating a queue can be slow on a healthy server. Counting its messages is not.
+            try:
+                await self.depth(connection, name)
+            except BrokerUnavailable:
+                if not request.done():
+                    raise
+        await self._wait(connection, name, request, 5 * self._patience)
+
+    async def _send(self, connection: Connection, name: str, **options: Any) -> asyncio.Task[Any]:
+        if name in self._silent:
+            request, until = self._silent[name]
+            if not request.done() and time.monotonic() < until:
+                raise _silence(name)
+            del self._silent[name]
+        request = asyncio.create_task(_declare(await Channel.open(connection), name, options))
+        request.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
+        return request
+
+    async def _wait(self, connection: Connection, name: str, request: asyncio.Task[Any], patience: float) -> Any:
+        await asyncio.wait([request], timeout=patience)
+        if not request.done():
+            await (await Channel.open(connection)).close()  # as many round trips as the request takes
+        if not request.done():
+            self._silent[name] = request, time.monotonic() + _REST
+            raise _silence(name)
+        return request.result()
+
+
+async def ask_each(queues: Iterable[str], ask: Callable[[str], Awaitable[_T]]) -> dict[str, _T | Exception]:
+    """Run `ask` for several queues concurrently. Return each queue's result, or the error that it raised."""
+    room = asyncio.Semaphore(_AT_ONCE)
+
+    async def ask_one(queue: str) -> tuple[str, _T | Exception]:
+        async with room:
+            try:
+                return queue, await ask(queue)
+            except (exceptions.ChannelClosedByBroker, BrokerError) as error:
+                return queue, error
+
+    return dict(await asyncio.gather(*map(ask_one, queues)))
+
+
+async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
+    try:
+        declared = await channel.call(channel.raw.queue_declare, queue=name, **options)
+    except exceptions.ChannelClosedByBroker as error:
+        if error.reply_code == faults.LOCKED:
+            raise BrokerUnavailable(
+                f"Queue {name!r} is exclusive to another connection. Close that connection, or use another name."
+            ) from error
+        if error.reply_code == faults.NOT_FOUND and "no queue" not in error.reply_text:
+            raise BrokerUnavailable(f"Queue {name!r} is down: {error.reply_text}. Start its node.") from error
+        raise
+    await channel.close()
+    return declared
+
+
+def _silence(name: str) -> BrokerUnavailable:
+    return BrokerUnavailable(f"Queue {name!r} does not answer. Check that its node is running.")

@@ -1,0 +1,248 @@
+"""One owner's line to its queues: `Consumer` for RabbitMQ. Its I/O side is `intake.py`."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import logging
+import math
+import os
+import socket
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, assert_never
+
+import msgspec
+
+from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
+from dibs.brokers.rabbitmq.ledger.longruns import Beginnings
+from dibs.brokers.rabbitmq.queues.held import Hold, Record
+from dibs.brokers.rabbitmq.queues.receiver import Intake
+from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
+from dibs.brokers.rabbitmq.queues.wire import Burial
+from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, ReceiptLost
+from dibs.ledger.life import Note
+from dibs.ledger.snapshot import Snapshot
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: How long closing waits for the server to take the deliveries back.
+_GIVE_BACK_TIMEOUT = 3.0
+#: Seconds between two looks whether outcomes may still be on their way, and how long they always may: where nothing
+#: stands in their way that is plenty.
+_LOOK, _LAST_MOMENT = 0.25, 1.0
+
+
+class RabbitConsumer:
+    """See `Consumer`. Used by one thread of one process."""
+
+    def __init__(self, intake: Intake, *, names: Names, handover_timeout: float) -> None:
+        """Wait until the queues are there.
+
+        Args:
+            intake: the line.
+            names: of the namespace.
+            handover_timeout: seconds to wait for the server at the most.
+
+        Raises:
+            BrokerUnavailable: nothing came from it for `handover_timeout`.
+            BrokerError: it is refused.
+        """
+        self._intake = intake
+        self._timeout = handover_timeout
+        self._has_ledger = intake.orders is not None
+        self._reply_prefix = f"{names.reply}."
+        self._pid = os.getpid()
+        self._worker = f"{socket.gethostname()}:{self._pid}"
+        self._beginnings = Beginnings(self._worker, intake.holds.messages, intake.write)
+        self.is_closed = False
+        if not self._is_established() or intake.error is not None:
+            error = intake.error or intake.link.trouble
+            self.close()
+            raise error or BrokerUnavailable(f"{intake.link.location} gave no answer within {handover_timeout:g} s.")
+
+    def _is_established(self) -> bool:
+        """Wait for the line. What was paused and cancelled is read first, which may take longer than the timeout."""
+        orders, place = self._intake.orders, 0
+        while not self._intake.is_established.wait(self._timeout):
+            if orders is None or orders.place == place:
+                return False
+            place = orders.place
+        return True
+
+    def fileno(self) -> int:
+        """A descriptor that is readable when `receive` has something to do."""
+        return self._intake.bell.read_end
+
+    def timeout(self) -> float | None:
+        """Return None: the I/O thread keeps the time."""
+        return None
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
+        self._check_process()
+        intake = self._intake
+        with intake.bell.lock:
+            intake.bell.hush()
+            if intake.error is not None:
+                if isinstance(intake.error, AccessRefused):
+                    intake.link.post(intake.link.ask)
+                raise intake.error
+            deliveries = [intake.arrived.popleft()[1] for _ in range(min(limit, len(intake.arrived)))]
+            intake.holds.taken.update((delivery.receipt, delivery) for delivery in deliveries)
+            if intake.orders is not None and intake.orders.cancels:
+                means = intake.orders.means
+                meant = {delivery.receipt: delivery for delivery in deliveries if means(delivery.message)}
+                intake.holds.cancelled |= meant
+            intake.room = room = limit - len(deliveries)
+            is_short = intake.can_widen
+        if room > 0 and is_short:
+            intake.link.post(intake.want, room)
+        elif deliveries and intake.may_starve:
+            intake.link.post(intake.on_filled)
+        return deliveries
+
+    def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
+        """Record outcomes. See `Consumer.settle`.
+
+        A retry or a dead letter is first published and confirmed, then its delivery is acknowledged; a crash in
+        between makes two of it, never none (P2). The outcome of what is lost is kept until it comes again.
+        """
+        self._check_process()
+        holds = self._intake.holds
+        held: list[tuple[Hold, Message, Outcome]] = []
+        refused: list[Delivery] = []
+        lost_runs: list[tuple[Delivery, Note]] = []
+        with self._intake.bell.lock:
+            for delivery, outcome in outcomes:
+                hold = delivery.receipt
+                is_lost = holds.lost.pop(hold, None) is not None
+                if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
+                    lost_runs.append((delivery, Note(interrupted=outcome.run)))
+                holds.cancelled.pop(hold, None)
+                if holds.taken.pop(hold, None) is None or (is_lost and hold.key is None):
+                    refused.append(delivery)
+                else:
+                    held.append((hold, delivery.message, outcome))
+        if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
+            self.note(lost_runs)
+        if held:
+            self._settle(held)
+        if refused:
+            raise ReceiptLost(refused)
+
+    def _settle(self, held: Sequence[tuple[Hold, Message, Outcome]]) -> None:
+        now = now_ms()
+        done: list[Hold] = []
+        records: list[tuple[Hold, Record]] = []
+        released: list[tuple[Hold, Message]] = []
+        for hold, message, outcome in held:
+            if isinstance(outcome, Released):
+                released.append((hold, message))
+                continue
+            if self._has_ledger:
+                hold.entry = entries.ended(message, outcome, self._worker, now)
+                if message.properties:
+                    hold.reply_to = self._reply_to(message)
+            match outcome:
+                case Done() | Cancelled():
+                    done.append(hold)
+                case RetryIn() | Dead():
+                    records.append((hold, self._record(message, outcome)))
+                case _:
+                    assert_never(outcome)
+        self._intake.link.post(self._intake.holds.settle, done, records, released)
+        if released:  # room for others, which may have to be asked for: their subscriptions may have ended meanwhile
+            with self._intake.bell.lock:
+                self._intake.bell.ring()
+
+    def _reply_to(self, message: Message) -> str | None:
+        """Return the queue where somebody waits for what becomes of a message, if there is one of dibs' own."""
+        queue = message.properties.get("reply_to")
+        return queue if isinstance(queue, str) and queue.startswith(self._reply_prefix) else None
+
+    def lost(self) -> Sequence[Delivery]:
+        """Return what the owner has and the server has taken back. See `Consumer.lost`."""
+        with self._intake.bell.lock:
+            return tuple(self._intake.holds.lost.values())
+
+    def cancelled(self) -> Sequence[Delivery]:
+        """Return what the owner has and somebody has asked to be cancelled. See `Consumer.cancelled`."""
+        with self._intake.bell.lock:
+            return tuple(self._intake.holds.cancelled.values())
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        """Have the ledger show how far running jobs are. See `Consumer.note`."""
+        self._check_process()
+        if self._has_ledger and notes:
+            now = now_ms()
+            self._intake.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
+
+    def show(self, snapshot: Snapshot) -> None:
+        """Have others see how this worker is, should they ask, and the ledger what has been running for long."""
+        if self._intake.roll is not None:
+            self._intake.roll.snapshot = snapshot
+            self._intake.link.post(self._beginnings.see, snapshot)
+
+    def keep_open(self) -> Sequence[int]:
+        """Return nothing: the connection alone tells the server who lives."""
+        return ()
+
+    def close(self, patience: Callable[[], float] | None = None) -> None:
+        """Store the outcomes that are on their way, give back what is held, and let go. See `Consumer.close`."""
+        if self.is_closed or os.getpid() != self._pid:
+            return
+        self.is_closed = True
+        intake = self._intake
+        if intake.link.trouble is None:
+            self._run(intake.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
+            self._finish(patience or (lambda: math.inf))
+            self._run(intake.give_back, _GIVE_BACK_TIMEOUT, "giving deliveries back")
+        intake.link.close()
+        intake.bell.close()
+
+    def _finish(self, patience: Callable[[], float]) -> None:
+        """Wait until the outcomes on their way are stored: in an alarm the server takes none until it is over."""
+        storing, began = self._intake.link.begin(self._intake.finish), time.monotonic()
+        while not storing.done():
+            waited = time.monotonic() - began
+            left = min(self._timeout, max(_LAST_MOMENT, waited + patience())) - waited
+            if left <= 0:
+                storing.cancel()
+                _log.warning("Outcomes could not be stored in time; their jobs run again.")
+                return
+            concurrent.futures.wait([storing], min(left, _LOOK))
+        with contextlib.suppress(BrokerError):  # see `_run`
+            self._intake.link.wait(storing, 0.0, "storing outcomes")
+
+    def _run(self, work: Callable[[Connection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
+        try:
+            self._intake.link.run(work, timeout, doing)
+        except BrokerError:
+            pass  # then the end of the connection gives back what is held
+
+    def _record(self, message: Message, outcome: RetryIn | Dead) -> Record:
+        match outcome:
+            case RetryIn(delay=delay, message=again):
+                due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 else None
+                return Record(msgspec.structs.replace(again, due=due), original=message)
+            case Dead(reason=reason, error=error, crashes=crashes):
+                dead = message if crashes is None else msgspec.structs.replace(message, crashes=crashes)
+                return Record(dead, Burial(reason, error, now_ms(), self._worker), original=message)
+
+    def _check_process(self) -> None:
+        if os.getpid() != self._pid:
+            raise DibsError("This consumer belongs to the parent process. Call consume() again after a fork.")
+        if self.is_closed:
+            raise DibsError("This consumer is closed.")
+
+
+def _noted(message: Message, note: Note, worker: str, now: int) -> Noted | Interrupted:
+    if note.interrupted is not None:
+        return entries.interrupted(message, note.interrupted, worker, now)
+    progress = None if note.progress is None else msgspec.json.encode(note.progress)
+    return Noted(message.id, now, progress, None if message.is_private else note.log)

@@ -1,0 +1,360 @@
+"""One queue's subscriptions, on a channel of their own. Runs on the consumer's I/O thread.
+
+The server refuses a consumer by closing its channel, and a queue whose node is dead can block a channel for a minute.
+With one channel per queue, neither affects the other queues. A feed retries until its queue is available again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import os
+import random
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol, cast
+
+from pika import ConnectionParameters, exceptions
+
+from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp.background import Chores
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, connect
+from dibs.brokers.rabbitmq.amqp.deliveries import Arrival, Arrivals
+from dibs.brokers.rabbitmq.queues.held import Lane
+from dibs.brokers.rabbitmq.queues.settlement import Holds
+from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, Topology
+from dibs.errors import BrokerUnavailable, DibsError
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: Seconds before a retry, at most: doubles from the first to the second.
+_PAUSE, _LONGEST_PAUSE = 1.0, 8.0
+#: Seconds without an answer after which a queue is reported as unavailable.
+_ANSWER_TIMEOUT = 5.0
+#: Seconds that declaring and consuming on a test connection may take.
+_TRIAL_TIMEOUT = 20.0
+#: Seconds between checks whether a useless channel or connection can be closed.
+_CLOSE_INTERVAL = 0.25
+_CLOSED = "The server closed a consumer's channel and will redeliver its jobs. queue=%s error=%s"
+
+
+class Receiver(Protocol):
+    """The object that all feeds of a consumer deliver to."""
+
+    holds: Holds
+    #: Limits the number of test connections.
+    trials: asyncio.Semaphore
+
+    def on_ready(self, feed: Feed) -> None:
+        """Note that the feed has a new channel without subscriptions."""
+        ...
+
+    def on_health(self, feed: Feed) -> None:
+        """Note that the feed's `error` has changed."""
+        ...
+
+    def on_arrivals(self, feed: Feed, lane: Lane, batch: Sequence[Arrival]) -> None:
+        """Take deliveries."""
+        ...
+
+    def on_closed(self, lane: Lane, reason: Exception) -> bool:
+        """Note that the server took back a lane's deliveries. Return whether the consumer timeout was the cause."""
+        ...
+
+
+class Feed:
+    """Keeps the subscriptions to one queue in line with what its receiver asks for."""
+
+    def __init__(self, queue: str, topology: Topology, receiver: Receiver) -> None:
+        self.queue = queue
+        self.lane: Lane | None = None
+        #: Why the queue is unavailable.
+        self.error: Exception | None = None
+        #: Rises with each `unsubscribe`. A delivery carries the number under which it was requested.
+        self.subscription = 0
+        self.is_paused = False
+        self._topology = topology
+        self._receiver = receiver
+        self._chores = Chores()
+        self._task: asyncio.Task[None] | None = None
+        self._has_work = asyncio.Event()
+        #: The total prefetch that was asked for, and the prefetch of each consumer tag.
+        self._wanted = 0
+        self._consumers: dict[str, int] = {}
+        #: Consumer tags to cancel, and the functions to call afterwards.
+        self._obsolete: list[str] = []
+        self._after_cancel: list[Callable[[], object]] = []
+        #: Is set when the messages that the queue had ready have arrived.
+        self._flushed: asyncio.Event | None = None
+        self._received = 0
+        self._pause = _PAUSE
+        self._is_cancelled = self._is_timed_out = False
+        #: None: assume that a queue which was declared without arguments is classic.
+        self._is_classic: bool | None = None
+        #: The connection was lost during a request of this feed, which may have been the cause.
+        self._needs_trial = False
+
+    def start(self, connection: Connection) -> None:
+        """Declare the queue and serve it for as long as this connection lasts."""
+        self.close()
+        self._task = asyncio.get_running_loop().create_task(self._run(connection))
+
+    def widen(self, prefetch: int) -> None:
+        """Raise the total prefetch to at least this number."""
+        if prefetch > self._wanted and not self.is_paused:
+            self._wanted = prefetch
+            self._has_work.set()
+
+    async def fetch(self, count: int, patience: float) -> bool:
+        """Subscribe for `count` messages, and tell whether the queue had that many. Waits `patience` s at most."""
+        if self.lane is None or self.is_paused:
+            return False
+        before, self._flushed = self._received, asyncio.Event()
+        self.widen(count)
+        self._has_work.set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                await self._flushed.wait()
+        return self._received - before >= count
+
+    def unsubscribe(self) -> None:
+        """Cancel all subscriptions."""
+        self.subscription += 1
+        self._wanted = 0
+        self._obsolete += self._consumers
+        self._consumers.clear()
+        self._has_work.set()
+
+    def after_cancel(self, function: Callable[[], object]) -> None:
+        """Call a function once no cancel is pending. Until then, a requeued message would come straight back."""
+        self._after_cancel.append(function)
+        self._report_cancelled()
+
+    def fail(self, error: Exception) -> None:
+        """Note why the queue is unavailable. A repeated reason is logged once."""
+        if self.error is None or faults.code_of(error) != faults.code_of(self.error):
+            text = "A queue is unavailable; it is skipped until it is back. queue=%s error=%s"
+            _log.warning(text, self.queue, faults.text_of(error))
+        self.error = error
+        self._receiver.on_health(self)
+
+    def close(self) -> None:
+        """Stop serving the queue. The channel stays open for acknowledgements."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self, connection: Connection) -> None:
+        while connection.is_open:
+            try:
+                if self._needs_trial:
+                    await self._try_apart(connection)
+                await self._topology.ensure(connection, [self.queue])
+                await self._serve(*await self._open(connection))
+            except (exceptions.AMQPError, DibsError) as error:
+                if connection.is_closed or connection.is_closing:
+                    self._needs_trial |= faults.code_of(error) >= faults.NOT_IMPLEMENTED
+                    return
+                if not self._is_classic and "x-consumer-timeout" in faults.text_of(error):
+                    self._is_classic = True
+                    continue
+                if self._is_timed_out or "unknown delivery tag" in faults.text_of(error):
+                    _log.warning(_CLOSED, self.queue, error)  # a delivery caused it, not the pending request
+                else:
+                    self.fail(error)
+            if not self._is_timed_out:
+                await asyncio.sleep(self._pause * random.uniform(0.5, 1.0))  # spreads the retries of many workers
+                self._pause = min(2 * self._pause, _LONGEST_PAUSE)
+            self._is_timed_out = False
+            self._topology.forget([self.queue])
+
+    async def _try_apart(self, shared: Connection) -> None:
+        """Consume briefly on a test connection: a quorum queue without a leader closes its consumer's connection."""
+        closed = asyncio.Event()
+        async with self._receiver.trials:
+            try:
+                connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
+            except (exceptions.AMQPError, ConnectionError):
+                return  # a connection limit must not exclude the queue for ever
+            try:
+                async with asyncio.timeout(_TRIAL_TIMEOUT):
+                    await self._topology.ensure(connection, [self.queue])
+                    lane, arrivals = await self._open(connection)
+                    channel, tag = lane.channel, self._new_tag(arrivals)
+                    self._obsolete.append(tag)
+                    await channel.call(channel.raw.basic_qos, prefetch_count=1)
+                    await self._consume(channel, tag)
+                    await self._cancel(channel, arrivals)
+                    if any(hold.record is not None for hold in lane.open.values()):
+                        await self._receiver.holds.records.finish()
+                    connection.close()
+                    await closed.wait()
+            except TimeoutError as error:
+                raise _no_answer(_TRIAL_TIMEOUT) from error
+            finally:
+                self._drop_lane()
+                _abort(connection)
+        self._needs_trial = False
+
+    async def _open(self, connection: Connection) -> tuple[Lane, Arrivals]:
+        channel = await Channel.open(connection)
+        if channel.reason is not None:
+            raise channel.reason
+        lane = self._receiver.holds.open_lane(channel)
+        channel.watch(functools.partial(self._on_closed, lane))
+        channel.raw.add_on_cancel_callback(self._on_cancelled)
+        return lane, Arrivals(channel, functools.partial(self._on_arrivals, lane))
+
+    async def _serve(self, lane: Lane, arrivals: Arrivals) -> None:
+        """Carry out requests, one at a time, until the channel closes."""
+        channel = lane.channel
+        self.lane, self._wanted, self._is_cancelled = lane, 0, False
+        if self.error is not None:
+            self.widen(1)  # only a consumer shows that the queue is available again
+        self._receiver.on_ready(self)
+        while channel.is_open:
+            self._has_work.clear()
+            if self._obsolete:
+                await self._cancel(channel, arrivals)
+            elif self._is_cancelled:
+                self._drop_lane()
+                self._chores.begin(_close_when_empty(lane))
+                raise BrokerUnavailable("the server cancelled the consumer: the queue was deleted, or its node died")
+            elif (more := self._wanted - sum(self._consumers.values())) > 0:
+                await self._subscribe(channel, arrivals, more)
+            elif (flushed := self._flushed) is not None:
+                self._flushed = None
+                await channel.call(channel.raw.basic_qos, prefetch_count=1)  # the answer follows the deliveries
+                flushed.set()
+            else:
+                await self._has_work.wait()
+        if channel.connection.is_open:
+            _log.warning(_CLOSED, self.queue, channel.reason)
+
+    async def _subscribe(self, channel: Channel, arrivals: Arrivals, prefetch: int) -> None:
+        """Add a consumer, because the prefetch of an existing one cannot be changed."""
+        subscription = self.subscription
+        await channel.call(channel.raw.basic_qos, prefetch_count=prefetch)
+        if subscription != self.subscription:
+            return
+        tag = self._new_tag(arrivals)
+        self._consumers[tag] = prefetch
+        watchdog = asyncio.get_running_loop().create_task(self._watch_consume(channel.connection))
+        try:
+            await self._consume(channel, tag)
+        finally:
+            watchdog.cancel()
+            self._needs_trial = not channel.connection.is_open  # the server does not always say why it closed it
+        self._pause = _PAUSE
+        if self.error is not None:
+            _log.info("A queue is available again. queue=%s", self.queue)
+            self.error = None
+            self._receiver.on_health(self)
+
+    async def _watch_consume(self, connection: Connection) -> None:
+        """Report a consume that gets no answer, and reconnect if the whole connection is silent.
+
+        Before the server closes a connection, it waits for all its channels, also for those that a dead node blocks.
+        """
+        await asyncio.sleep(_ANSWER_TIMEOUT)
+        self.fail(_no_answer(_ANSWER_TIMEOUT))
+        is_alive = asyncio.Event()
+        self._chores.begin(_ping(connection, is_alive))
+        await asyncio.sleep(_ANSWER_TIMEOUT)
+        while not is_alive.is_set() and connection.is_open:
+            if not self._receiver.holds.taken:  # the network may only be slow, and running jobs would be redelivered
+                connection.abort()
+            await asyncio.sleep(_CLOSE_INTERVAL)
+
+    def _new_tag(self, arrivals: Arrivals) -> str:
+        tag = f"{self.queue}-{os.urandom(4).hex()}"
+        arrivals.expect(tag, self.queue, self.subscription)
+        return tag
+
+    async def _consume(self, channel: Channel, tag: str) -> None:
+        # RabbitMQ 4.3 lifts the timeout of any quorum queue for this argument, and refuses it for a classic queue.
+        is_classic = self.queue in self._topology.classic if self._is_classic is None else self._is_classic
+        await channel.call(
+            channel.raw.basic_consume,
+            queue=self._topology.names.stored(self.queue),
+            on_message_callback=lambda *_: None,  # `Arrivals` intercepts the deliveries
+            consumer_tag=tag,
+            arguments=None if is_classic else {"x-consumer-timeout": LONG_RUN},
+        )
+
+    async def _cancel(self, channel: Channel, arrivals: Arrivals) -> None:
+        tags = tuple(self._obsolete)
+        await channel.cancel(tags)
+        for tag in tags:
+            arrivals.end(tag)
+        del self._obsolete[: len(tags)]
+        self._report_cancelled()
+
+    def _report_cancelled(self) -> None:
+        while self._after_cancel and not self._obsolete:
+            self._after_cancel.pop(0)()
+
+    def _on_arrivals(self, lane: Lane, batch: Sequence[Arrival]) -> None:
+        self._received += len(batch)
+        self._receiver.on_arrivals(self, lane, batch)
+
+    def _on_cancelled(self, frame: Any) -> None:
+        if frame.method.consumer_tag in self._consumers:
+            self._is_cancelled = True
+            self._is_classic = False  # 4.3 also cancels at a timeout, and a virtual host may default to quorum queues
+            self.unsubscribe()
+
+    def _on_closed(self, lane: Lane, reason: Exception) -> None:
+        self._is_timed_out = self._receiver.on_closed(lane, reason)
+        if lane is self.lane:
+            self._drop_lane()
+
+    def _drop_lane(self) -> None:
+        self.lane = None
+        self._consumers.clear()
+        self._obsolete.clear()
+        self.unsubscribe()
+        self._report_cancelled()
+
+
+async def serve_apart(shared: Connection, feeds: Sequence[Feed]) -> None:
+    """Serve feeds that `shared` has no channels for through another connection to the same node, until cancelled."""
+    losses: asyncio.Queue[BaseException] = asyncio.Queue()
+    while True:
+        try:
+            connection = await connect(cast("ConnectionParameters", shared.params), losses.put_nowait)
+        except (exceptions.AMQPError, ConnectionError) as error:
+            for feed in feeds:
+                feed.fail(BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}"))
+        else:
+            for feed in feeds:
+                feed.start(connection)
+            try:
+                await losses.get()
+            finally:
+                _abort(connection)
+        await asyncio.sleep(_PAUSE)
+
+
+async def _ping(connection: Connection, answered: asyncio.Event) -> None:
+    with contextlib.suppress(exceptions.AMQPError):  # the link reports a lost connection
+        channel = await Channel.open(connection)
+        answered.set()
+        await channel.close()
+
+
+async def _close_when_empty(lane: Lane) -> None:
+    """Keep a channel open for the jobs that still run: an outcome is recorded only while its delivery is held."""
+    while lane.channel.is_open:
+        if not lane.open:
+            lane.channel.raw.close()
+        await asyncio.sleep(_CLOSE_INTERVAL)
+
+
+def _abort(connection: Connection) -> None:
+    if not connection.is_closed:
+        connection.abort()
+
+
+def _no_answer(seconds: float) -> BrokerUnavailable:
+    return BrokerUnavailable(f"no answer within {seconds:g} s")
