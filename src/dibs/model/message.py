@@ -13,6 +13,8 @@ from typing import Any
 
 import msgspec
 
+from dibs.model.headers import read_tags
+
 #: What a job gets that names no priority: the middle, so that there is room on both sides.
 DEFAULT_PRIORITY = 4
 #: In seconds: a year and a bit. Further ahead, RabbitMQ's delay levels end.
@@ -38,7 +40,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     #: Task name; None for a plain message.
     task: str | None = None
     content_type: str | None = None
-    #: The sender's own headers; dibs' are fields of this class.
+    #: The sender's headers. Names that begin with `dibs-` carry optional fields, such as the tags.
     headers: dict[str, Any] = {}
     #: Standard AMQP properties that have no field here (`correlation_id`, `reply_to`, `content_encoding`,
     #: `user_id`, `app_id`, `expiration`): carried, never acted on.
@@ -78,6 +80,11 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
             UnicodeDecodeError: the body is not UTF-8.
         """
         return self.body.decode()
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """The job's tags, as names and texts."""
+        return read_tags(self.headers)
 
     def after_failure(self, error: str) -> Message:
         """Return it as it comes again after a run that failed: one attempt later, and cleared if it never killed."""

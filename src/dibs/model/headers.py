@@ -1,0 +1,44 @@
+"""The optional fields of a message that travel in its headers: tags, and the options of one call.
+
+Every broker and every version of dibs keeps unknown headers over retries, replays and moves, so a new field needs no
+change in a broker. Any program can write a header, so the readers here ignore invalid values and never raise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+#: Users cannot set headers that begin with this.
+PREFIX = "dibs-"
+#: A table of names and texts.
+TAGS = "dibs-tags"
+
+MAX_TAGS = 16
+#: In characters.
+MAX_TAG_NAME, MAX_TAG_TEXT = 60, 256
+
+
+def user_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the headers without those of dibs."""
+    return {name: value for name, value in headers.items() if not name.startswith(PREFIX)}
+
+
+def read_tags(headers: Mapping[str, Any]) -> dict[str, str]:
+    """Return the valid tags in these headers."""
+    tags = headers.get(TAGS)
+    if not isinstance(tags, dict):
+        return {}
+    valid = {
+        name: text
+        for name, text in tags.items()
+        if isinstance(text, str) and len(text) <= MAX_TAG_TEXT and is_tag_name(name)
+    }
+    return valid if len(valid) <= MAX_TAGS else dict(sorted(valid.items())[:MAX_TAGS])
+
+
+def is_tag_name(name: object) -> bool:
+    """Tell whether `name=value` is a search term that the command line can take."""
+    if not (isinstance(name, str) and 0 < len(name) <= MAX_TAG_NAME):
+        return False
+    return name.isidentifier() or (name.isprintable() and "=" not in name and " " not in name and name[0] != "-")
