@@ -448,7 +448,7 @@ def test_a_section_replaces_what_stood_between_the_marks(tmp_path: Path) -> None
 
 
 def test_the_page_of_the_docs_has_its_marks() -> None:
-    page = (ROOT / "docs" / "benchmarks.md").read_text()
+    page = (ROOT / "docs" / "background" / "benchmarks.md").read_text()
 
     assert page.index(BEGIN) < page.index(END)
 

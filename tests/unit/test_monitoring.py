@@ -11,7 +11,7 @@ from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
-GUIDE = DOCS / "guides" / "monitoring.md"
+GUIDE = DOCS / "production" / "monitoring.md"
 GRAFANA = DOCS / "grafana" / "dibs.json"
 FAMILIES = [*Tally([]).families(), *of_queues([]), *of_workers([])]
 NAMES = {family.name for family in FAMILIES} | {"dibs_worker_ready"}
