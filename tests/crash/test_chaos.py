@@ -196,7 +196,7 @@ def test_two_do_not_use_the_same_queues(tmp_path: Path) -> None:
         first.communicate(timeout=60)
 
     assert second.returncode == 2
-    assert "another dibs chaos runs" in said
+    assert "another dibs chaos is running" in said
     assert first.returncode == 128 + signal.SIGTERM
 
 

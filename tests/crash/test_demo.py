@@ -49,9 +49,9 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     ran = demo(*(["--url", url] if url else []), directory=tmp_path)
 
     assert (ran.returncode, ran.stderr) == (0, ""), ran.stdout + ran.stderr
-    assert "Every promise was kept." in ran.stdout
+    assert "All guarantees held." in ran.stdout
     table = figures(ran.stdout)
-    assert (table["sent"], table["done"], table["lost"], table["run twice"]) == ("24", "24", "0", "1")
+    assert (table["enqueued"], table["done"], table["lost"], table["run twice"]) == ("24", "24", "0", "1")
     assert table["left over"] == "0"
     assert "killed (SIGKILL)" in ran.stdout
     assert "\x1b" not in ran.stdout

@@ -196,7 +196,7 @@ def test_a_job_that_was_started_before_it_was_handed_over_tells_of_a_wrong_clock
     told = findings(shared_world)["clock-skew"]
 
     assert "36" in told.what
-    assert "before it was handed over" in told.what
+    assert "before it was enqueued" in told.what
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,7 @@ def test_a_file_that_is_not_there_is_a_problem_and_is_not_made(tmp_path: Path) -
     told = found(look(f"sqlite:///{path}"))["store-unusable"]
 
     assert told.severity == "problem"
-    assert told.mend.startswith("dibs worker module:app  # makes it")
+    assert told.mend.startswith("dibs worker module:app  # creates it")
     assert list(tmp_path.iterdir()) == []
 
 
@@ -219,7 +219,7 @@ def test_who_keeps_all_others_from_writing_is_named(world: SqliteWorld, is_stopp
 
     assert "locked" not in findings(world)
     assert told.severity == "problem"
-    assert told.what.startswith(f"Process {process.pid} has {world.path} locked")
+    assert told.what.startswith(f"Process {process.pid} has kept {world.path} locked")
     assert told.mend.split("  #")[0] == (f"kill -CONT {process.pid}" if is_stopped else f"ps -p {process.pid}")
 
 

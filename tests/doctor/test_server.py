@@ -351,10 +351,10 @@ def test_a_limit_on_running_times_that_strikes_before_a_hold_is_renewed_is_told(
         managed_node.eval("application:set_env(rabbit, consumer_timeout, 1800000).")
 
         if broker.capabilities.server.startswith("RabbitMQ 3."):
-            assert (told.severity, "It does not say so to programs" in told.what) == ("note", True)
+            assert (told.severity, "Clients cannot read this setting" in told.what) == ("note", True)
         else:
             assert told.severity == "warning"
-            assert f"queue '{world.stored('a')}' away that runs longer than 60 s" in told.what
+            assert f"queue '{world.stored('a')}' that run longer than 60 s" in told.what
 
 
 def test_policies_that_drop_and_alarms_are_read_from_the_management_api(managed_node: Node) -> None:

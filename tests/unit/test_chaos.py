@@ -160,7 +160,7 @@ def test_a_process_that_ends_by_itself_is_a_fault_unless_the_broker_was_gone() -
     alone = judge(Account(RUN), findings)
     beside = judge(Account(RUN), msgspec.structs.replace(findings, outages=[Outage(9.0, 12.0)]))
 
-    assert (alone.broken, beside.broken) == (["ended unasked"], [])
+    assert (alone.broken, beside.broken) == (["unexpected exits"], [])
 
 
 def test_runs_are_counted_per_job() -> None:
@@ -300,5 +300,5 @@ def test_a_command_that_fails_is_told_with_what_it_said(tmp_path: Path) -> None:
 
     server.kill(pause=0.0)
 
-    with pytest.raises(BrokerError, match=r"--kill-broker ended with 3: no such unit"):
+    with pytest.raises(BrokerError, match=r"--kill-broker exited with code 3: no such unit"):
         tend(server, lambda: False)

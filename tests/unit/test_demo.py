@@ -38,7 +38,7 @@ def verdict(history: History, ending: Ending = IN_ORDER) -> dict[str, Line]:
 
 def test_the_picture_has_a_row_per_worker_and_a_block_per_run() -> None:
     assert draw(HISTORY) == [
-        " sent      ▼ A–C before               ▼ D",
+        " enqueued  ▼ A–C before               ▼ D",
         " worker 1  A█████████▌·····C███████████████████████████████▌",
         "                           ▲ C again, 100 ms after the kill",
         " worker 2  C░░░░░░░░░░░░░░✗ killed (SIGKILL)",
@@ -80,14 +80,14 @@ def test_no_line_is_wider_than_the_terminal(width: int) -> None:
 
 def test_the_table_says_what_happened() -> None:
     assert [text_of(row) for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5))] == [
-        " sent                   4    3 before a worker was there, 1 after the kill",
-        " done                   4 ✓",
-        " lost                   0 ✓",
-        " run twice              1 ✓  C, cut off by the kill after 1.40 s",
-        " kill to rerun     100 ms ✓  worker 1 was free; limit 500 ms",
-        " idle beside work  100 ms ✓  longest for a free slot beside a ready job",
-        " makespan          4.50 s    2.3 % above the ideal, 4.40 s (a lower bound)",
-        " left over              0 ✓  the killed worker's executor died with it",
+        " enqueued             4    3 before the workers started, 1 after the kill",
+        " done                 4 ✓",
+        " lost                 0 ✓",
+        " run twice            1 ✓  C, interrupted by the kill after 1.40 s",
+        " kill to rerun   100 ms ✓  worker 1 was free; limit 500 ms",
+        " dispatch delay  100 ms ✓  longest wait of a ready job for an idle worker",
+        " total time      4.50 s    2.3 % above the ideal, 4.40 s (a lower bound)",
+        " left over            0 ✓  the killed worker's executor died with it",
     ]
 
 
@@ -133,7 +133,7 @@ def test_a_slot_that_idles_beside_a_ready_job_is_seen() -> None:
     # D is ready from 12.5 on, and worker 3 lies idle from 12.0 until it starts it at 13.4.
     late = msgspec.structs.replace(HISTORY.runs[4], start=13.4, end=14.4)
 
-    line = verdict(msgspec.structs.replace(HISTORY, runs=(*HISTORY.runs[:4], late)))["idle beside work"]
+    line = verdict(msgspec.structs.replace(HISTORY, runs=(*HISTORY.runs[:4], late)))["dispatch delay"]
 
     assert (line.value, line.is_kept) == ("900 ms", False)
 

@@ -192,7 +192,9 @@ def test_of_many_workers_of_another_version_some_are_named() -> None:
 
     (told,) = diagnose(scene(workers=workers))
 
-    assert told.what == ("dibs is 1.0 here, and another version in 8 of 9 workers: w1:1 0.9, w2:1 0.9, w3:1 0.9 …")
+    assert told.what == (
+        "dibs is 1.0 here, but a different version on 8 of 9 workers: w1:1 0.9, w2:1 0.9, w3:1 0.9 …"
+    )
 
 
 def test_a_command_names_the_app_that_was_named() -> None:

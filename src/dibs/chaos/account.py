@@ -108,9 +108,9 @@ class Account:
 
     def story(self, job: str, begin: float) -> str:
         """Tell what is known of a job, for people; times are seconds from `begin`."""
-        told = f"stored at {self.told[job] - begin:.3f} s" if job in self.told else "never said to be stored"
+        told = f"stored at {self.told[job] - begin:.3f} s" if job in self.told else "never confirmed"
         parts = [f"{told}, {len(self.runs.get(job, ()))} runs"]
         for run in self.runs.get(job, ()):
-            end = "cut off" if run.end is None else f"{'done' if run.is_full else 'failed'} {run.end - begin:.3f}"
+            end = "interrupted" if run.end is None else f"{'done' if run.is_full else 'failed'} {run.end - begin:.3f}"
             parts.append(f"worker {run.worker} pid {run.pid}: {run.start - begin:.3f}, {end}")
         return "; ".join(parts)

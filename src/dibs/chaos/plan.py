@@ -95,7 +95,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if self.jobs < 1:
-            raise BadOption(f"--jobs {self.jobs}: at least 1 is needed.")
+            raise BadOption(f"--jobs {self.jobs}: must be at least 1.")
         if not 5 <= self.seconds <= 86400:
             raise BadOption(f"--seconds {self.seconds:g}: must be from 5 to 86400.")
 

@@ -76,9 +76,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if not 1 <= self.patience <= 86400:
             raise BadOption(f"--patience {self.patience:g}: must be from 1 to 86400 seconds.")
         if (self.kill_broker is None) != (self.start_broker is None):
-            raise BadOption("--kill-broker and --start-broker were not both given: what is killed has to come back.")
+            raise BadOption("--kill-broker and --start-broker must be given together.")
         if self.kill_broker is not None and (self.url or "sqlite:").lower().startswith("sqlite:"):
-            raise BadOption("--kill-broker: SQLite has no server that could be killed. Name one with --url.")
+            raise BadOption("--kill-broker: SQLite has no server to kill. Select a RabbitMQ server with --url.")
 
 
 def run_chaos(options: Options) -> int:
@@ -90,7 +90,7 @@ def run_chaos(options: Options) -> int:
     """
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     if sys.platform != "linux":
-        raise UsageError(f"dibs chaos finds the processes that it kills in Linux' /proc; this is {sys.platform}.")
+        raise UsageError(f"dibs chaos needs Linux, because it reads /proc. This system is {sys.platform}.")
     with ExitStack() as stack:
         interruption = stack.enter_context(Interruption())
         directory = Path(tempfile.mkdtemp(prefix="dibs-chaos-"))
@@ -144,7 +144,9 @@ class _Trial:
         except Interrupted:
             is_whole = False
         self._say(
-            "All told to end." if is_whole else "Interrupted: all told to end; what is open may still have come."
+            "Stopping all processes."
+            if is_whole
+            else "Interrupted: stopping all processes. Unfinished jobs do not count as lost."
         )
         return self._close(is_whole=is_whole)
 
@@ -162,9 +164,13 @@ class _Trial:
     def _open(self) -> None:
         broker, plan = app.broker, self._plan
         if not broker.capabilities.is_shared:
-            raise UsageError(f"The workers are processes, and {broker.location} is in one process only. Use another.")
+            raise UsageError(
+                f"Workers cannot share {broker.location}, which exists in one process only. Use SQLite or RabbitMQ."
+            )
         if self._has_rival():
-            raise UsageError(f"Queues of {NAMESPACE} have consumers at {broker.location}: another dibs chaos runs.")
+            raise UsageError(
+                f"Queues of {NAMESPACE} have consumers at {broker.location}: another dibs chaos is running."
+            )
         self._name = broker.capabilities.server
         self._purge()  # what was left by one that was cut off
         self._screen.line(
@@ -177,7 +183,7 @@ class _Trial:
         """Tell whether another run uses these queues. It kills all its workers now and then; its jobs are left."""
         infos = app.broker.queues(_QUEUES)
         if _is_orphaned(infos):
-            self._say(f"Jobs of another run are here; looking for its workers for up to {_REVIVAL:g} s.")
+            self._say(f"Found jobs of another run; looking for its workers for up to {_REVIVAL:g} s.")
         deadline = time.monotonic() + _REVIVAL
         while _is_orphaned(infos) and time.monotonic() < deadline:
             self._interruption.check()
@@ -198,8 +204,8 @@ class _Trial:
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
             self._look()
             if self._crew.surprises or time.monotonic() > deadline:
-                said = next((one.said for one in self._crew.surprises), "they said nothing")
-                raise BrokerError(f"The workers did nothing within {_START_PATIENCE:.0f} s: {said}")
+                said = next((one.said for one in self._crew.surprises), "no output")
+                raise BrokerError(f"The workers ran no job within {_START_PATIENCE:.0f} s: {said}")
         self._begin = time.monotonic()
         self._crew.start_producers(Brief(self._plan, self._run, self._begin))
 
@@ -211,14 +217,14 @@ class _Trial:
 
     def _drain(self) -> None:
         """Wait until every job is accounted for, or nothing has come for as long as patience goes."""
-        self._say("No more faults; waiting for what is open.")
+        self._say("No more faults; waiting for the remaining jobs.")
         seen, deadline = -1, 0.0
         while not self._is_drained():
             self._look()
             if (came := self._account.progress + len(self._dead)) != seen:
                 seen, deadline = came, time.monotonic() + self._options.patience
             if time.monotonic() > deadline:
-                self._say(f"Nothing has come for {self._options.patience:g} s.")
+                self._say(f"No progress for {self._options.patience:g} s.")
                 return
 
     def _is_drained(self) -> bool:
@@ -344,9 +350,9 @@ class _Trial:
         again = command(
             "chaos", seed=self._plan.seed, jobs=report.jobs, seconds=f"{report.seconds:g}", url=self._options.url
         )
-        screen.line(f"The same plan again: {again}")
+        screen.line(f"To repeat this run: {again}")
         if self._options.url is not None:
-            screen.line(f"Left in the broker, empty: what is named {NAMESPACE}.*")
+            screen.line(f"Left in the broker (empty): queues named {NAMESPACE}.*")
         if self._options.is_json:
             Screen(sys.stdout).line(msgspec.json.encode(report).decode())
 

@@ -102,7 +102,7 @@ class Server:
 
     def _run(self, command: str | None, then: Callable[[], None] | None) -> None:
         if command is None:
-            raise ValueError("No command was given for this.")
+            raise ValueError("No broker command is configured.")
         self._then = then
         with self._output.open("ab") as output:
             self._running = subprocess.Popen(  # noqa: S602 -- it is the user's own command
@@ -118,4 +118,4 @@ class Server:
         if code:
             said = self._output.read_text(errors="replace")[-500:].strip()
             which = "--kill-broker" if self._started is None else "--start-broker"
-            raise BrokerError(f"The command of {which} ended with {code}: {said or 'it said nothing'}")
+            raise BrokerError(f"The command of {which} exited with code {code}: {said or 'no output'}")

@@ -144,18 +144,18 @@ def _distribution(counts: Iterable[int]) -> dict[int, int]:
 def lines(report: Report) -> list[Line]:
     """Return the table."""
     rows = [
-        Line("stored", str(report.told), f"as producers were told; {report.in_doubt} more in doubt, {report.refused} "
+        Line("stored", str(report.told), f"confirmed to producers; {report.in_doubt} more in doubt, {report.refused} "
              "refused"),
         Line("done", str(report.done), _times(report.completed)),
         Line("dead", str(sum(report.dead.values())), _list(report.dead)),
-        Line("open", str(len(report.open)), "when it was ended"),
+        Line("open", str(len(report.open)), "unfinished when interrupted"),
         _none("wrongly dead", report.wrongly_dead),
         _none("lost", report.lost),
-        _none("refused, yet there", report.stored_though_refused),
+        _none("refused but stored", report.stored_though_refused),
         Line("left over", "?" if report.left is None else str(report.left),
              is_kept=report.left == 0 if report.is_whole else None),
-        _none("ended unasked", [f"{one.who} with {one.code}" for one in report.surprises]),
-        Line("begun", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
+        _none("unexpected exits", [f"{one.who} (code {one.code})" for one in report.surprises]),
+        Line("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
         Line("faults", str(sum(report.faults.values())), _list(report.faults)),
     ]  # fmt: skip
     if report.is_whole:

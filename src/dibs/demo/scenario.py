@@ -109,7 +109,7 @@ class _Play:
         try:
             ending = self._acts()
         except Stuck as stuck:
-            self._screen.line(("BROKEN: ", "1;31"), f"{stuck}. What the workers said:")
+            self._screen.line(("BROKEN: ", "1;31"), f"{stuck}. Worker output:")
             self._screen.line(self._fleet.said())
             return 1
         finally:
@@ -125,7 +125,8 @@ class _Play:
         broker = app.broker
         if not broker.capabilities.is_shared:
             raise UsageError(
-                f"The demo's workers are processes, and {self._url} is in one process only. Use another."
+                f"The demo's workers cannot share {self._url}, which exists in one process only. Use SQLite or "
+                "RabbitMQ."
             )
         self._screen.line(
             (f"dibs demo: {WORKERS} workers compete for {len(FIRST_BATCH | SECOND_BATCH)} jobs, ", "1"),
@@ -134,7 +135,7 @@ class _Play:
         self._screen.line()
         self._say(f"{broker.capabilities.server}, {broker.location}")
         if any(info.consumers for info in broker.queues([QUEUE])):
-            raise UsageError(f"Another dibs demo runs at {broker.location}. Let it end first.")
+            raise UsageError(f"Another dibs demo is running at {broker.location}. Wait until it ends.")
         if self._is_file:
             with closing(broker.consume([QUEUE], limit=1)) as consumer:
                 consumer.receive(0)  # puts back what killed workers held
@@ -154,10 +155,10 @@ class _Play:
         self._say(f"job {VICTIM} runs again, on worker {again.worker if again else '?'}")
         app.close()
         self._send(SECOND_BATCH)
-        self._say(f"{len(SECOND_BATCH)} more jobs sent, through {self._name_of_it()} opened anew")
-        self._wait(lambda now: not now.lost, "some jobs were not done in time")
+        self._say(f"{len(SECOND_BATCH)} more jobs enqueued after reopening {self._name_of_it()}")
+        self._wait(lambda now: not now.lost, "some jobs did not finish")
         is_orderly = self._fleet.stop()
-        self._say("all jobs done, workers told to stop")
+        self._say("all jobs done, workers stopped")
         return Ending(self._count_left(), self._is_tree_gone(), is_orderly)
 
     def _send_first(self) -> None:
@@ -168,16 +169,14 @@ class _Play:
             raise Stuck(f"the file was not closed: {', '.join(held)}")
         found = self._count(lambda count: count == len(FIRST_BATCH))
         if found != len(FIRST_BATCH):
-            raise Stuck(f"{len(FIRST_BATCH)} jobs were sent, and {found} are there after {self._name_of_it()} closed")
-        self._say(
-            f"{len(FIRST_BATCH)} jobs sent, {self._name_of_it()} closed by all and opened again: {found} are there"
-        )
+            raise Stuck(f"{found} of {len(FIRST_BATCH)} jobs were found after reopening {self._name_of_it()}")
+        self._say(f"{len(FIRST_BATCH)} jobs enqueued, {self._name_of_it()} closed and reopened: {found} still there")
         if not self._is_file:
-            self._say("a restart keeps them too: dibs send x hi, restart the server, dibs queues x")
+            self._say("jobs also survive a restart of the server")
 
     def _kill_one(self) -> None:
         """Kill the worker in the middle of the long job, when another one is waiting for work."""
-        self._wait(self._is_time_to_kill, f"job {VICTIM} never ran beside an idle worker")
+        self._wait(self._is_time_to_kill, f"job {VICTIM} did not run while another worker was idle")
         victim = _victim(self._now())
         if victim is None:
             raise Stuck(f"job {VICTIM} ended before its worker could be killed")
@@ -210,7 +209,7 @@ class _Play:
             if time.monotonic() > deadline:
                 raise Stuck(f"{otherwise} within {_PATIENCE:.0f} s")
             if not self._fleet.is_alive:
-                raise Stuck("a worker ended by itself")
+                raise Stuck("a worker exited unexpectedly")
             self._show_progress(now)
             time.sleep(_LOOK_EVERY)
 
@@ -243,8 +242,8 @@ class _Play:
 
     def _say_what_is_left(self) -> None:
         """Name what stays: the broker's protocol has no verb to delete a queue, as a stranger's may hang on it."""
-        what = "tables of dibs'" if self._is_file else f"queues and an exchange named {NAMESPACE}.*"
-        self._screen.line(f"Left in the broker, empty: {what}.")
+        what = "the dibs tables" if self._is_file else f"queues and an exchange named {NAMESPACE}.*"
+        self._screen.line(f"Left in the broker (empty): {what}.")
 
     # What is shown
 
@@ -281,10 +280,10 @@ class _Play:
         broken = [line.name for line in lines if line.is_kept is False]
         screen.line()
         if broken:
-            screen.line(("BROKEN: ", "1;31"), ", ".join(broken), ". What the workers said:")
+            screen.line(("BROKEN: ", "1;31"), ", ".join(broken), ". Worker output:")
             screen.line(self._fleet.said())
         else:
-            screen.line(("Every promise was kept.", "1;32"))
+            screen.line(("All guarantees held.", "1;32"))
         return not broken
 
 

@@ -82,7 +82,7 @@ class Timeline:
             text = f"{self._glyphs.down} {names}"
             early = " before" if moment < self._history.begin else ""
             cells.put(max(0, self._column(moment)), text + early, _DIM)
-        return [_label("sent"), *cells.spans()]
+        return [_label("enqueued"), *cells.spans()]
 
     def _row(self, worker: int) -> list[Span]:
         history = self._history

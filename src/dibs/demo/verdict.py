@@ -34,7 +34,7 @@ def judge(history: History, ending: Ending, *, restart_limit: float) -> list[Lin
         Line("lost", str(len(history.lost)), ", ".join(history.lost), not history.lost),
         _twice(history),
         _restart(history, restart_limit),
-        Line("idle beside work", _ms(history.neglect), "longest for a free slot beside a ready job",
+        Line("dispatch delay", _ms(history.neglect), "longest wait of a ready job for an idle worker",
              history.neglect <= NEGLECT_LIMIT),
         _makespan(history),
         _ending(ending),
@@ -44,9 +44,9 @@ def judge(history: History, ending: Ending, *, restart_limit: float) -> list[Lin
 def _sent(history: History) -> Line:
     early = sum(sent.at < history.begin for sent in history.sent)
     return Line(
-        "sent",
+        "enqueued",
         str(len(history.sent)),
-        f"{early} before a worker was there, {len(history.sent) - early} after the kill",
+        f"{early} before the workers started, {len(history.sent) - early} after the kill",
     )
 
 
@@ -54,10 +54,10 @@ def _twice(history: History) -> Line:
     cut = history.cut
     if cut is None:
         return Line("run twice", str(len(history.twice)), "the kill hit no job", is_kept=False)
-    note = f"{cut.job}, cut off by the kill after {history.kill.at - cut.start:.2f} s"
+    note = f"{cut.job}, interrupted by the kill after {history.kill.at - cut.start:.2f} s"
     others = [job for job in history.twice if job != cut.job]
     if others:
-        note = f"{', '.join(others)} besides {cut.job}, which the kill cut off"
+        note = f"{', '.join(others)} besides {cut.job}, which the kill interrupted"
     return Line("run twice", str(len(history.twice)), note, history.twice == [cut.job])
 
 
@@ -74,7 +74,7 @@ def _restart(history: History, limit: float) -> Line:
 def _makespan(history: History) -> Line:
     above = (history.makespan / history.ideal - 1) * 100
     note = f"{above:.1f} % above the ideal, {history.ideal:.2f} s (a lower bound)"
-    return Line("makespan", f"{history.makespan:.2f} s", note)
+    return Line("total time", f"{history.makespan:.2f} s", note)
 
 
 def _ending(ending: Ending) -> Line:
@@ -82,8 +82,8 @@ def _ending(ending: Ending) -> Line:
         text
         for text, is_true in (
             ("the broker still has messages", ending.left > 0),
-            ("the killed worker's executor lived on", not ending.is_tree_gone),
-            ("a worker did not end in order", not ending.is_orderly),
+            ("the killed worker's executor kept running", not ending.is_tree_gone),
+            ("a worker did not shut down cleanly", not ending.is_orderly),
         )
         if is_true
     ]

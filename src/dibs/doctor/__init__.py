@@ -1,4 +1,4 @@
-"""`dibs doctor`: what is wrong with what dibs runs on, and how to mend it.
+"""`dibs doctor`: find problems with the broker, the workers and the jobs, and suggest fixes.
 
 scene       all that is known, gathered once: what the broker stands on, queues, workers, jobs
 finding     one thing that is wrong

@@ -29,16 +29,16 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
             yield Finding(
                 name="paused",
                 severity="warning",
-                what=f"Queue {queue.name!r} is paused; {count(waiting, 'job')} in it.",
-                why="Nothing of it is started until it is resumed.",
+                what=f"Queue {queue.name!r} is paused and has {count(waiting, 'waiting job')}.",
+                why="Its jobs will not start until the queue is resumed.",
                 mend=scene.command("resume", queue.name),
             )
         elif queue.ready and not queue.consumers and queue.name not in served:
             yield Finding(
                 name="nobody-consumes",
                 severity="problem",
-                what=f"{count(queue.ready, 'job')} ready in queue {queue.name!r}, and nobody consumes it.",
-                why="They are not started before a worker of that queue is.",
+                what=f"{count(queue.ready, 'job')} ready in queue {queue.name!r}, and no worker consumes it.",
+                why="Jobs do not run until a worker consumes their queue.",
                 mend=scene.worker_command(queue.name),
             )
 
@@ -53,9 +53,9 @@ def _unknown(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="unknown-task",
             severity="problem",
-            what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there knows it"
-            + (" (nor does the app)." if scene.tasks is not None and not is_ours else "."),
-            why="Such a job is put off for an hour, and is dead then.",
+            what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there has this task"
+            + (" (neither does the app)." if scene.tasks is not None and not is_ours else "."),
+            why="A job with an unknown task is retried for an hour, then becomes a dead letter.",
             mend=scene.worker_command(queue)
             if is_ours
             else command("worker", "module:app", q=queue, url=scene.url) + "  # with the app that has this task",
@@ -68,9 +68,9 @@ def _stuck(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="stuck",
             severity="problem",
-            what=f"Job {job.id} waits in queue {job.queue!r} for {seconds} s, and a worker there is idle.",
-            why="An idle worker takes what is ready at once: it does not see this, or can't.",
-            mend="restart the workers of that queue, and look at what they log",
+            what=f"Job {job.id} has waited in queue {job.queue!r} for {seconds} s although a worker is idle.",
+            why="An idle worker starts a ready job at once, so this worker cannot see or claim the job.",
+            mend="restart the workers of that queue and check their logs",
         )
 
 
@@ -86,7 +86,8 @@ def _overdue(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="overdue",
             severity="warning",
-            what=f"{count(number, 'delayed job')} of queue {queue!r} over a minute late, and the queue is empty.",
-            why="Their delay has not ended, or they are in the hands of a worker that does not say so.",
-            mend="check that the workers of this queue respond, and look at the queues dibs.delay.* in the server",
+            what=f"Queue {queue!r} is empty, but {count(number, 'delayed job')} should have arrived over a minute "
+            "ago.",
+            why="The jobs are stuck in a delay queue, or a worker holds them without reporting it.",
+            mend="check that the workers of this queue respond, and inspect the dibs.delay.* queues on the server",
         )

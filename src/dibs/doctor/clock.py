@@ -24,8 +24,8 @@ def check(scene: Scene) -> Iterator[Finding]:
     }
     for name, gap in early.items():
         yield _skew(
-            f"A job was started by worker {name or 'unknown'} {gap / 1000:.0f} s before it was handed over: a clock "
-            "is wrong, or was set."
+            f"Worker {name or 'unknown'} started a job {gap / 1000:.0f} s before it was enqueued: a clock is "
+            "wrong or was changed."
         )
     server = scene.facts.rabbitmq
     offset = server.management.clock_offset if server is not None and server.management is not None else None
@@ -40,6 +40,6 @@ def _skew(what: str) -> Finding:
         name="clock-skew",
         severity="warning",
         what=what,
-        why="Delays, expires= and the times in the ledger go by the clocks of the day.",
+        why="Delays, expires= and the times in the ledger depend on the system clocks.",
         mend="synchronize the clock of each machine with NTP",
     )

@@ -26,8 +26,8 @@ def check(scene: Scene) -> Iterator[Finding]:
             name="dead-letters-grow",
             severity="warning",
             what=f"{len(now)}{' or more' if is_cut else ''} jobs died in the last hour, "
-            f"{'' if is_cut else f'{before} in the hour before; '}{most} of them of {task} ({reason}).",
-            why="Something has changed: a bug that was rolled out, or a service that is down.",
+            f"{'' if is_cut else f'{before} in the hour before; '}{most} of them from {task} ({reason}).",
+            why="A sudden rise usually means that a bug was deployed or a service is down.",
             mend=_inspect_and_replay(scene, queue, reason=reason, newer="1h"),
         )
     else:
@@ -47,7 +47,7 @@ def _letters(scene: Scene) -> Iterator[Finding]:
                 name="dead-letters",
                 severity="note",
                 what=f"{count(queue.dead, 'dead letter')} in queue {queue.name!r}.",
-                why="They were set aside, and wait for somebody to decide.",
+                why="Dead letters do not run again until you replay them.",
                 mend=_inspect_and_replay(scene, queue.name),
             )
 
@@ -59,7 +59,8 @@ def _crashes(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="crashes",
             severity="warning",
-            what=f"{count(len(guilty), 'job')} killed an executor: {tasks}.",
-            why="It ran out of memory, or called something that crashes. After three times such a job is dead.",
+            what=f"{count(len(guilty), 'job')} crashed an executor: {tasks}.",
+            why="The usual causes are a lack of memory and a bug in native code. After three crashes a job becomes "
+            "a dead letter.",
             mend=scene.command("job", next(iter(guilty))) + "  # shows the signal and the memory in use",
         )

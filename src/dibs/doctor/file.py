@@ -35,7 +35,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             name="store-unusable",
             severity="problem",
             what=store.trouble,
-            why="Nothing can be handed over, and nothing is run.",
+            why="Jobs cannot be enqueued or run.",
             mend=_mend(scene, store),
         )
     yield from _place(store)
@@ -50,9 +50,9 @@ def check(scene: Scene) -> Iterator[Finding]:
 def _mend(scene: Scene, store: StoreFacts) -> str:
     """Return what mends a file that is of no use as it is."""
     if store.is_missing:
-        return f"{scene.worker_command()}  # makes it; or set DIBS_URL to the file that is meant"
+        return f"{scene.worker_command()}  # creates it; or set DIBS_URL to the right file"
     if store.is_damaged and not store.damage:
-        return scene.command("doctor", deep=True) + "  # says what is damaged, and how to save the rest"
+        return scene.command("doctor", deep=True) + "  # shows what is damaged and how to save the rest"
     return "fix this error"
 
 
@@ -62,17 +62,18 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             name="network-filesystem",
             severity="problem",
             what=f"{store.path} is on a {store.filesystem} file system"
-            + (", and the URL says to use it all the same (unsafe_fs=1)." if store.is_allowed else "."),
-            why="SQLite's shared memory does not reach over it: two machines that write corrupt the database.",
-            mend="move the file to a local disk, or move to RabbitMQ: docs/guides/rabbitmq.md",
+            + (", and the URL allows this (unsafe_fs=1)." if store.is_allowed else "."),
+            why="SQLite's shared memory does not work over a network, so writes from two machines corrupt the "
+            "database.",
+            mend="move the file to a local disk, or switch to RabbitMQ",
         )
     if store.files and store.free_bytes < _NARROW:
         is_full = store.free_bytes < _FULL
         yield Finding(
             name="disk-full",
             severity="problem" if is_full else "warning",
-            what=f"{store.free_bytes // _MIB} MiB are free where {store.path} is.",
-            why="When nothing is left, enqueue raises, and workers keep their outcomes in memory.",
+            what=f"Only {store.free_bytes // _MIB} MiB are free on the disk of {store.path}.",
+            why="On a full disk, enqueue raises an error and workers cannot store the outcomes of jobs.",
             mend="free some space on that disk; dibs then continues by itself",
         )
 
@@ -85,24 +86,25 @@ def _schema(scene: Scene, store: StoreFacts) -> Iterator[Finding]:
         yield Finding(
             name="no-tables",
             severity="problem",
-            what=f"{store.path} has none of dibs' tables.",
-            why="No job was ever handed over there: another file may be meant.",
-            mend=f"{scene.worker_command(url=shared)}  # makes them; or set DIBS_URL to the file that is meant",
+            what=f"{store.path} has no dibs tables.",
+            why="No job was ever enqueued there, so it may be the wrong file.",
+            mend=f"{scene.worker_command(url=shared)}  # creates them; or set DIBS_URL to the right file",
         )
     elif store.schema < store.known_schema:
         yield Finding(
             name="older-schema",
             severity="warning",
             what=f"{store.path} has schema version {store.schema}; this dibs writes version {store.known_schema}.",
-            why="The next program of this version that opens it brings it up to date, and the older ones then end.",
+            why="This version upgrades the file when a producer or worker opens it. Older versions then stop "
+            "working.",
             mend="stop all workers and producers, then start them with this version",
         )
     else:
         yield Finding(
             name="newer-schema",
             severity="problem",
-            what=f"{store.path} has schema version {store.schema}; this dibs knows {store.known_schema} only.",
-            why="A newer dibs has written it, and this one can't use it.",
+            what=f"{store.path} has schema version {store.schema}; this dibs supports up to {store.known_schema}.",
+            why="A newer version of dibs wrote the file, and this version cannot use it.",
             mend="install the newest dibs, then restart the workers",
         )
 
@@ -114,7 +116,7 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
     for each in store.files:
         if not each.is_usable:
             yield _access(
-                f"This user may not read and write {each.path}.",
+                f"This user cannot read and write {each.path}.",
                 f"chmod u+rwX {shell(each.path)}*"  # SQLite creates -wal and -shm with the mode of the database
                 if each.owner == os.geteuid()
                 else f"run dibs as user {each.owner}, who owns it",
@@ -132,9 +134,9 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
         yield Finding(
             name="open-to-all",
             severity="warning" if is_written else "note",
-            what=f"Everybody on this machine may {'write' if is_written else 'read'} {paths}.",
-            why="Arguments and results of jobs stand in there"
-            + (", and who writes a job has a worker run it." if is_written else "."),
+            what=f"Every user of this machine can {'write' if is_written else 'read'} {paths}.",
+            why="The database contains the arguments and results of jobs"
+            + (", and write access lets a user run any task." if is_written else "."),
             mend=f"chmod o-rwx {paths}",
         )
     if store.schema is not None and not store.has_run_directory:
@@ -142,15 +144,16 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
             name="no-run-directory",
             severity="warning",
             what=f"{store.run_directory} is missing.",
-            why="Workers tell by the files in it who lives, and wake each other. Those that run make it anew.",
+            why="Workers use its files to detect crashed workers and to wake each other. Running workers recreate "
+            "it.",
             mend="restart the workers",
         )
     for copy in store.copies:
         yield Finding(
             name="old-copy",
             severity="note",
-            what=f"{copy} is the database as it was before a newer dibs changed its form.",
-            why="It is needed only to go back to the older dibs.",
+            what=f"{copy} is a backup of the database from before a schema upgrade.",
+            why="It is needed only to roll back to the older version of dibs.",
             mend=f"rm {shell(copy)}",
         )
 
@@ -160,7 +163,7 @@ def _access(what: str, mend: str) -> Finding:
         name="file-access",
         severity="problem",
         what=what,
-        why="Programs of different users can't share it: one of them can't write, or can't tell who lives.",
+        why="Every process must be able to write these files, both to store jobs and to detect crashed workers.",
         mend=mend,
     )
 
@@ -171,37 +174,38 @@ def _lock(store: StoreFacts) -> Iterator[Finding]:
         yield Finding(
             name="locked",
             severity="problem",
-            what=f"Process {pid} has {store.path} locked for over a second now"
+            what=f"Process {pid} has kept {store.path} locked for over a second"
             + (", and is stopped." if store.is_locker_stopped else "."),
-            why="Nobody else can write: enqueue waits, then raises BrokerBusy, and workers keep their outcomes.",
-            mend=f"kill -CONT {pid}  # or end it"
+            why="No other process can write: enqueue waits and then raises BrokerBusy, and workers cannot store "
+            "the outcomes of jobs.",
+            mend=f"kill -CONT {pid}  # or terminate it"
             if store.is_locker_stopped
-            else f"ps -p {pid}  # shows who that is: end it, or its transaction",
+            else f"ps -p {pid}  # shows the process; stop it or end its transaction",
         )
 
 
 def _wal(store: StoreFacts) -> Iterator[Finding]:
     if (store.wal_backlog_bytes or 0) > _BACKLOG:
         pids = ", ".join(map(str, store.readers))
-        who = f" Process {pids} reads at this moment." if pids else " Who reads can't be told."
+        who = f" Process {pids} is reading the database." if pids else " The reading process is unknown."
         yield Finding(
             name="wal-grows",
             severity="warning",
             what=f"{(store.wal_backlog_bytes or 0) // _MIB} MiB of the WAL are not in the database yet.{who}",
-            why="A transaction that stays open keeps the WAL from being emptied: it grows, and reading slows down.",
+            why="An open transaction blocks checkpoints, so the WAL grows and reads slow down.",
             mend=(f"ps -p {pids.replace(' ', '')}" if pids else f"lsof {shell(store.path)}")
-            + "  # shows who that is: end it, or its transaction",
+            + "  # shows the process; stop it or end its transaction",
         )
     version = tuple(int(part) for part in store.sqlite.split("."))
     if store.other_tables and store.schema is not None and version < _SAFE_SQLITE:
         yield Finding(
             name="shared-file",
             severity="note",
-            what=f"{store.path} has tables of others ({', '.join(store.other_tables[:3])}), and SQLite is "
+            what=f"{store.path} also has application tables ({', '.join(store.other_tables[:3])}), and SQLite is "
             f"{store.sqlite}.",
-            why="Before 3.51.3 a checkpoint that overlaps with a commit can corrupt the WAL. dibs sees to that; "
+            why="Before 3.51.3 a checkpoint that overlaps with a commit can corrupt the WAL. dibs prevents this; "
             "other programs that write the file may not.",
-            mend="have them say PRAGMA wal_autocheckpoint = 0, or use SQLite 3.51.3 or later",
+            mend="run PRAGMA wal_autocheckpoint = 0 in those programs, or use SQLite 3.51.3 or later",
         )
 
 
@@ -212,8 +216,8 @@ def _workers(store: StoreFacts) -> Iterator[Finding]:
             yield Finding(
                 name="unproven-worker",
                 severity="problem" if worker.held else "warning",
-                what=f"Nobody can tell whether {who} lives: {worker.lock} is missing, another one or closed to us.",
-                why=f"{count(worker.held, 'job')} that it holds stay with it until it ends in order.",
+                what=f"{who} may be dead: its lock file {worker.lock} is missing, replaced or unreadable.",
+                why=f"It holds {count(worker.held, 'job')}, which no other worker can take before a clean shutdown.",
                 mend=f"if it is dead: sqlite3 {shell(store.path)} {_OVER.format(worker.id)}",
             )
         elif worker.is_stopped:
@@ -221,7 +225,7 @@ def _workers(store: StoreFacts) -> Iterator[Finding]:
                 name="stopped-worker",
                 severity="problem" if worker.held else "warning",
                 what=f"{who} is stopped and holds {count(worker.held, 'job')}.",
-                why="A stopped worker keeps what it has, so nobody else runs it.",
+                why="A stopped worker keeps its jobs, so no other worker runs them.",
                 mend=f"kill -CONT {worker.pid}",
             )
 
@@ -231,16 +235,16 @@ def _rows(store: StoreFacts) -> Iterator[Finding]:
         yield Finding(
             name="strange-rows",
             severity="warning",
-            what=f"{count(store.strange_rows, 'row')} of dibs_jobs in a state that there is not.",
-            why="Another program has written them: they are never run.",
-            mend=f"sqlite3 {shell(store.path)} {_STRANGE}  # has them run",
+            what=f"{count(store.strange_rows, 'row')} of dibs_jobs with an invalid state.",
+            why="Another program wrote these jobs. They will never run.",
+            mend=f"sqlite3 {shell(store.path)} {_STRANGE}  # makes them ready",
         )
     if store.damage:
         yield Finding(
             name="damaged",
             severity="problem",
             what=f"{store.path} is damaged: {'; '.join(store.damage)[:300]}",
-            why="What stands in the damaged part can't be read, and may be lost.",
+            why="Jobs in the damaged part cannot be read and may be lost.",
             mend=f"sqlite3 {shell(store.path)} .dump | {_GO_ON} | sqlite3 {shell(store.path + '.saved')}"
-            "  # stop everything and keep a copy before; put what was saved in its place then",
+            "  # first stop all processes and make a backup; afterwards replace the file with the .saved one",
         )

@@ -20,10 +20,10 @@ def check(scene: Scene) -> Iterator[Finding]:
             yield Finding(
                 name="no-ledger",
                 severity="warning",
-                what=f"There is no stream {name}.",
-                why="What became of jobs, or what is paused and cancelled, is recorded nowhere.",
-                mend="restart workers and producers, which make it with their next job; where they may not, see "
-                "docs/guides/rabbitmq.md, Rights, or add ledger=off to the URL",
+                what=f"Stream {name} does not exist.",
+                why="Without its streams, dibs cannot record job history, pauses or cancellations.",
+                mend="restart workers and producers, which declare it with their next job; if they lack permission, "
+                "grant it or add ledger=off to the URL",
             )
         for difference in server.other_streams:
             yield _other(difference, server)
@@ -32,52 +32,51 @@ def check(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="ledger-unread",
             severity="note",
-            what=f"{read:,} of {total:,} records of the ledger were read; the rest takes longer than a look may.",
-            why="So nothing was said of jobs: tasks that nobody knows, dead letters, clocks.",
-            mend=scene.command("jobs") + "  # reads all of it",
+            what=f"Reading the ledger timed out after {read:,} of {total:,} records.",
+            why="The job checks (unknown tasks, dead letters, clocks) were skipped.",
+            mend=scene.command("jobs") + "  # reads the whole ledger",
         )
     if scene.backlog.is_cut:
         yield Finding(
             name="ledger-unread",
             severity="note",
-            what=f"{sum(scene.backlog.counts.values()):,} jobs that wait were counted by their tasks; the rest takes "
-            "longer than a look may.",
-            why="So tasks that no worker knows may be missing here.",
-            mend="examine again when the workers have caught up",
+            what=f"Counting the backlog by task timed out after {sum(scene.backlog.counts.values()):,} jobs.",
+            why="Some jobs with unknown tasks may be missing from this report.",
+            mend="check again when the workers have caught up",
         )
     for trouble in scene.troubles:
         yield Finding(
             name="unreadable",
             severity="warning",
             what=trouble,
-            why="So a part of the examination was left out.",
+            why="Some checks were skipped.",
             mend="fix this error, or use another login",
         )
 
 
 def _other(difference: Difference, server: ServerFacts) -> Finding:
     is_control = difference.name == f"{server.prefix}dibs.control"
-    anew = f"{delete_queue(server, difference.name)}  # then restart workers and producers, which make it anew"
+    recreate = f"{delete_queue(server, difference.name)}  # then restart workers and producers to declare it"
     if difference.argument == "x-queue-type":
         return Finding(
             name="other-stream",
             severity="problem",
-            what=f"{difference.name!r} is a queue of type {difference.found}, where dibs needs a stream.",
-            why="Nobody heeds pause and cancel." if is_control else "What becomes of jobs is not recorded.",
-            mend=anew,
+            what=f"{difference.name!r} is a queue of type {difference.found}, but dibs needs a stream.",
+            why="Pause and cancel have no effect." if is_control else "Job history is not recorded.",
+            mend=recreate,
         )
     option = _OPTIONS.get(difference.argument)
     others = "" if is_control or option is None else f" Or set {option} to its value in every URL."
     return Finding(
         name="other-stream",
         severity="warning",
-        what=f"Stream {difference.name!r} has {difference.argument}={difference.found!r}, where this dibs would give "
-        f"it {difference.wanted!r}.",
-        why="It is used as it is. "
+        what=f"Stream {difference.name!r} has {difference.argument}={difference.found!r}, but dibs expects "
+        f"{difference.wanted!r}.",
+        why="dibs uses the stream as it is. "
         + (
-            "What is paused may go on by itself, once the server forgets it."
+            "A paused queue may resume when the server discards old records."
             if is_control
-            else "Results and the history of jobs are kept for another time than was asked for, or fill the disk."
+            else "Results and job history are not kept for the configured time, and may fill the disk."
         ),
-        mend=f"{anew}: what was recorded is gone then.{others}",
+        mend=f"{recreate}. This deletes its records.{others}",
     )

@@ -29,10 +29,10 @@ def check(scene: Scene) -> Iterator[Finding]:
     yield Finding(
         name="missing-rights",
         severity="problem" if is_mute else "warning",
-        what=f"User {server.user!r} may not {lacks}.",
-        why="It can't hand jobs over."
+        what=f"User {server.user!r} lacks permission to {lacks}.",
+        why="This user cannot enqueue jobs."
         if is_mute
-        else "That will do for a producer. A worker, or who looks, needs more, as the guide to RabbitMQ says.",
+        else "This user can enqueue jobs, but workers and monitoring commands need more permissions.",
         mend=_line(scene, server),
     )
 
@@ -44,7 +44,7 @@ def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
 
 
 def _line(scene: Scene, server: ServerFacts) -> str:
-    """Return the command that gives a worker what it needs, and no more. See docs/guides/rabbitmq.md, Rights."""
+    """Return the command that gives a worker what it needs, and no more."""
     dibs = re.escape(f"{server.prefix}dibs")
     names = sorted(re.escape(server.prefix + queue) for queue in scene.named)
     queues = f"({'|'.join(names)})" if names else ".*"

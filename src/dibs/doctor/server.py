@@ -16,7 +16,7 @@ _OLDEST, _OWN_LIMIT = (3, 10), (3, 12)
 _RENEWED = 22 * 60_000
 _RAISE_LIMIT = (
     "rabbitmqctl eval 'application:set_env(rabbit, consumer_timeout, 31536000000).'"
-    "  # and consumer_timeout = 31536000000 in rabbitmq.conf, for when the server is restarted"
+    "  # also set consumer_timeout = 31536000000 in rabbitmq.conf, so that it survives a restart"
 )
 #: A number of deliveries, or of ms (11 days), that counts as no limit.
 _UNREACHABLE = 10**9
@@ -25,12 +25,12 @@ _COLUMNS = ("name", "arguments", "effective_policy_definition")
 _NAMED = 3
 #: What a policy may say that takes jobs away, and how.
 _DROPPING = {
-    "message-ttl": "what waits longer than {} ms is dropped",
-    "expires": "the queue and all that is in it is deleted after {} ms without use",
-    "max-length": "what is beyond {} messages is dropped, or refused",
-    "max-length-bytes": "what is beyond {} bytes is dropped, or refused",
-    "delivery-limit": "what was returned {} times is dropped",
-    "consumer-timeout": "what runs longer than {} ms is given to another worker while it runs",
+    "message-ttl": "jobs that wait longer than {} ms are dropped",
+    "expires": "the queue and its jobs are deleted after {} ms without use",
+    "max-length": "jobs beyond {} messages are dropped or rejected",
+    "max-length-bytes": "jobs beyond {} bytes are dropped or rejected",
+    "delivery-limit": "jobs that were requeued {} times are dropped",
+    "consumer-timeout": "jobs that run longer than {} ms are redelivered while they still run",
 }
 
 
@@ -45,8 +45,8 @@ def check(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="alarm",
             severity="problem",
-            what=f"The server takes nothing from producers: {'; '.join(alarms)}.",
-            why="enqueue waits, then raises BrokerBusy. Workers go on with what is there.",
+            what=f"The server is blocking producers: {'; '.join(alarms)}.",
+            why="enqueue waits, then raises BrokerBusy. Workers continue with the jobs in their queues.",
             mend="give the server more memory or disk space",
         )
     yield from _version(server)
@@ -69,10 +69,10 @@ def _version(server: ServerFacts) -> Iterator[Finding]:
         yield Finding(
             name="consumer-timeout",
             severity="note",
-            what=f"RabbitMQ {server.version} takes jobs away that run longer than its consumer_timeout: 30 minutes, "
-            "unless it was set. It does not say so to programs.",
-            why="Workers renew their hold on such a job every 20 minutes, which takes the right to declare "
-            "dibs.lease.* and write to it. A limit below that has each worker lose a job once, which runs twice.",
+            what=f"RabbitMQ {server.version} redelivers jobs that run longer than its consumer_timeout (30 minutes "
+            "by default). Clients cannot read this setting.",
+            why="Workers renew their hold on a long job every 20 minutes, which needs permission to declare and "
+            "write to dibs.lease.*. With a shorter timeout, one job per worker runs twice.",
             mend="upgrade to RabbitMQ 3.12 or later; until then, keep consumer_timeout above 22 minutes",
         )
 
@@ -84,11 +84,11 @@ def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]
             yield Finding(
                 name="consumer-timeout",
                 severity="warning",
-                what=f"The server takes a job of queue {queue!r} away that runs longer than {limit / 1000:g} s "
+                what=f"The server redelivers jobs of queue {queue!r} that run longer than {limit / 1000:g} s "
                 "(consumer_timeout).",
-                why="Workers renew their hold every 20 minutes until they know better: each loses a job once, and it "
-                "runs twice.",
-                mend=f"{_RAISE_LIMIT}; or, where a policy or an argument of the queue says it, take it away there: "
+                why="Workers renew their hold on a job every 20 minutes until they hit this timeout, so one job per "
+                "worker runs twice.",
+                mend=f"{_RAISE_LIMIT}; if a policy or a queue argument sets it, remove it there: "
                 + shell("rabbitmqctl", "list_queues", "-p", server.virtual_host, *_COLUMNS),
             )
 
@@ -119,7 +119,7 @@ def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[
             name="dropping-policy",
             severity="problem",
             what=f"Policy {name!r} applies to {', '.join(queues[:_NAMED])}{more}: {harms}.",
-            why="What the server drops is lost: neither dibs nor a producer is told.",
+            why="Dropped jobs are lost, and the server notifies neither workers nor producers.",
             mend=shell("rabbitmqctl", f"clear_{kind}", "-p", server.virtual_host, name)
-            + "  # or give it a pattern that leaves these queues out",
+            + "  # or change its pattern to exclude these queues",
         )

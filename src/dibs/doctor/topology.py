@@ -12,9 +12,10 @@ from dibs.model.names import DEAD_SUFFIX
 #: What a queue lacks that has another value of an argument.
 _LACKS = {
     "x-delivery-limit": "The server drops a job after that many deliveries; from RabbitMQ 4.0 on the default is 20.",
-    "durable": "It and what is in it end with the server.",
+    "durable": "The queue and its jobs are lost when the server restarts.",
 }
-_CLASSIC = "It is on one node, a crash of its worker is not counted, and the server's limit on running times holds."
+_CLASSIC = "A classic queue is not replicated, does not count worker crashes, and is subject to "
+"consumer_timeout."
 _ELSE = "dibs uses it as it is, but would declare it differently on a new server."
 
 
@@ -38,17 +39,17 @@ def check(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="missing-levels",
             severity="problem",
-            what=f"Delayed jobs pass by what is not there: {', '.join(server.missing_levels)}.",
-            why="A job that is to wait there is dropped, or never comes out.",
-            mend="restart the producers and workers: each makes the levels anew with its first delayed job",
+            what=f"Delay queues or exchanges are missing: {', '.join(server.missing_levels)}.",
+            why="Delayed jobs that need them are dropped or never delivered.",
+            mend="restart the producers and workers: each declares them again with its first delayed job",
         )
     if server.lost:
         yield Finding(
             name="lost-jobs",
             severity="problem",
-            what=f"{count(server.lost, 'delayed job')} found no queue: it was deleted meanwhile, or "
-            "not yet back when the server had been killed.",
-            why="They are in dibs.dead, and nobody runs them.",
+            what=f"{count(server.lost, 'delayed job')} could not be delivered: the queue was deleted, or had not yet "
+            "recovered from a server crash.",
+            why="The jobs stay in dibs.dead until you replay them.",
             mend=scene.command("dead replay", all=True, q="dibs") + "  # declares the queue again",
         )
 
@@ -57,11 +58,11 @@ def _level(difference: Difference, server: ServerFacts) -> Finding:
     return Finding(
         name="other-level",
         severity="problem",
-        what=f"The delay level {difference.name!r} has {difference.argument}={difference.found!r}, where dibs would "
-        f"give it {difference.wanted!r}.",
-        why="Jobs wait there for another time than was asked for, go elsewhere, or are lost.",
-        mend=f"stop producers and workers and move what is in it, then {delete_queue(server, difference.name)}"
-        "  # it is made anew with the next delayed job",
+        what=f"Delay queue {difference.name!r} has {difference.argument}={difference.found!r}, but dibs expects "
+        f"{difference.wanted!r}.",
+        why="Delayed jobs run at the wrong time, go to the wrong queue, or are lost.",
+        mend=f"stop producers and workers, move its jobs, then {delete_queue(server, difference.name)}"
+        "  # dibs declares it again with the next delayed job",
     )
 
 
@@ -78,7 +79,7 @@ def _form(difference: Difference, server: ServerFacts) -> Finding:
     return Finding(
         name="other-form",
         severity="warning",
-        what=f"Queue {difference.name!r} has {difference.argument}={difference.found!r}, where dibs would give it "
+        what=f"Queue {difference.name!r} has {difference.argument}={difference.found!r}, but dibs expects "
         f"{difference.wanted!r}.",
         why=_CLASSIC if is_classic else _LACKS.get(difference.argument, _ELSE),
         mend=mend,

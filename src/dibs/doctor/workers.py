@@ -19,9 +19,9 @@ def check(scene: Scene) -> Iterator[Finding]:
         yield Finding(
             name="versions-differ",
             severity="warning",
-            what=f"dibs is {scene.version} here, and another version in {len(others)} of "
+            what=f"dibs is {scene.version} here, but a different version on {len(others)} of "
             f"{count(len(scene.workers), 'worker')}: {named}{' …' if len(others) > _NAMED else '.'}",
-            why="What one version writes another one may not understand yet.",
+            why="Older versions do not support all features of newer ones.",
             mend="install the newest dibs on each machine, then restart the workers",
         )
     if not scene.facts.has_workers:
@@ -32,7 +32,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             yield Finding(
                 name="silent-consumer",
                 severity="note",
-                what=f"Somebody consumes queue {queue.name!r}, and is no worker that says how it is.",
-                why="It is another program, or a worker that hangs, is stopped or was started a moment ago.",
-                mend="if it should be a worker of dibs, restart it",
+                what=f"Queue {queue.name!r} has a consumer that sends no worker heartbeats.",
+                why="It is another program, or a worker that is hung, stopped or still starting.",
+                mend="if it is a dibs worker, restart it",
             )
