@@ -29,8 +29,8 @@ def test_a_problem_is_told_with_why_and_what_mends_it(shell: Shell) -> None:
     assert ran.code == 9
     assert ran.out.splitlines()[1:] == [
         "",
-        "problem: 1 job ready in queue 'plain', and nobody consumes it.  [nobody-consumes]",
-        "   why: They are not started before a worker of that queue is.",
+        "problem: 1 job ready in queue 'plain', and no worker consumes it.  [nobody-consumes]",
+        "   why: Jobs do not run until a worker consumes their queue.",
         "  mend: dibs worker module:app -q plain",
     ]
 
