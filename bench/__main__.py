@@ -13,8 +13,8 @@ from pathlib import Path
 from types import FrameType
 from typing import TypeVar
 
-from bench.picture import svg
-from bench.report import around_section, markdown, replace_section, text
+from bench.page import PAGE, around_section, write
+from bench.report import text
 from bench.results import Results, Unusable, load, place, put_aside, to_json
 from bench.rig import ROOT
 from bench.runner import Runner
@@ -28,7 +28,6 @@ What jobs write goes to shared memory. Let the machine do nothing else meanwhile
 """
 #: Who takes part in a quick run, if nobody is named.
 _SMOKE = "dibs,dibs-rabbitmq,sqlite3,pika-1"
-_PAGE, _PICTURE = "benchmarks.md", "benchmarks.svg"
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 T = TypeVar("T")
@@ -57,7 +56,7 @@ def main(words: Sequence[str] | None = None) -> int:
             print(f"Cut off. {found if kept.exists() else 'Nothing was measured yet.'}", file=sys.stderr)
             return 130
     if options.docs:
-        _write_docs(results, options.docs)
+        write(results, options.docs)
     print(to_json(results) if options.json else text(results))
     return 0
 
@@ -112,7 +111,9 @@ def _parser() -> argparse.ArgumentParser:
         help="measure only what the last run of the same commit has not, and what failed",
     )
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    parser.add_argument("--docs", type=_docs, metavar="FOLDER", help=f"write {_PAGE} and {_PICTURE} there")
+    parser.add_argument(
+        "--docs", type=_docs, metavar="FOLDER", help=f"write {PAGE} there, with picture and raw results"
+    )
     parser.add_argument("--folder", type=Path, default=ROOT / ".bench", help="for all that is set up (.bench)")
     parser.add_argument(
         "--results", type=_results, metavar="FILE", help="run nothing; report what is in this results.json"
@@ -141,9 +142,9 @@ def _rounds(word: str) -> int:
 def _docs(word: str) -> Path:
     """Return the folder of the docs, if there is a page to write to."""
     try:
-        around_section(Path(word) / _PAGE)
+        around_section(Path(word) / PAGE)
     except OSError as error:
-        raise argparse.ArgumentTypeError(f"{error}: name the folder that has {_PAGE}.") from error
+        raise argparse.ArgumentTypeError(f"{error}: name the folder that has {PAGE}.") from error
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
     return Path(word)
@@ -163,11 +164,6 @@ def _announce(seconds: float, systems: int, rounds: int) -> None:
         "and the time for setting up.",
         file=sys.stderr,
     )
-
-
-def _write_docs(results: Results, docs: Path) -> None:
-    (docs / _PICTURE).write_text(svg(results))
-    replace_section(docs / _PAGE, markdown(results, _PICTURE))
 
 
 if __name__ == "__main__":

@@ -1,10 +1,9 @@
-"""The tables: for a terminal, and for `docs/benchmarks.md`, where they stand between two marks."""
+"""The full report of a run, for a terminal."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
-from pathlib import Path
 
 from bench.figures import Figure, Metric
 from bench.results import Results
@@ -13,47 +12,20 @@ from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
 from bench.targets import NOT_MEASURED, Target, targets
 
-BEGIN, END = "<!-- bench:begin -->", "<!-- bench:end -->"
 _DIBS = (Kind.DIBS, Kind.WITHOUT)
 _WARNING = "This was a quick run: it shows that all works. Its figures mean nothing."
 
 
 def text(results: Results) -> str:
     """Return the report for a terminal."""
-    return "\n".join(_lines(results, is_markdown=False)).replace("`", "")
-
-
-def markdown(results: Results, picture: str) -> str:
-    """Return the report for the docs; `picture` is the name of the file beside it."""
-    return "\n".join(
-        [f"![Medians of the main figures, by system]({picture})", "", *_lines(results, is_markdown=True)]
-    )
-
-
-def replace_section(page: Path, section: str) -> None:
-    """Put a section between the page's marks."""
-    before, after = around_section(page)
-    page.write_text(f"{before}{BEGIN}\n\n{section.strip()}\n\n{END}{after}")
-
-
-def around_section(page: Path) -> tuple[str, str]:
-    """Return what stands before and after the page's marks.
-
-    Raises:
-        ValueError: the page has no such marks.
-    """
-    before, begin, rest = page.read_text().partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"{page} has no {BEGIN} followed by {END}; put them where the figures are to stand.")
-    return before, after
+    return "\n".join(_lines(results)).replace("`", "")
 
 
 def cell(figure: Figure | None, metric: Metric) -> str:
     """Return the median with its spread, what was lost, and a star where there is a note."""
     if figure is None:
         return "–"
-    star = "\\*" if figure.notes else ""
+    star = "*" if figure.notes else ""
     lost = f", {figure.lost} lost" if figure.lost else ""
     if figure.median is None:
         return f"none{star}{lost}"
@@ -86,28 +58,28 @@ def losses(results: Results) -> Iterator[str]:
                     )
 
 
-def _lines(results: Results, *, is_markdown: bool) -> Iterator[str]:
+def _lines(results: Results) -> Iterator[str]:
     if results.is_quick:
         yield from (_WARNING, "")
     order = list(SCENARIOS)
     found = sorted(results.metrics.items(), key=lambda item: order.index(_scenario(item[0])))
     for name, metrics in groupby(found, key=lambda item: _scenario(item[0])):
-        yield from _section(results, name, dict(metrics), is_markdown=is_markdown)
-    yield from _titled("Targets", is_markdown=is_markdown)
-    shown = [target for target in targets() if is_markdown or target.verdict(results) != NOT_MEASURED]
+        yield from _section(results, name, dict(metrics))
+    yield from _titled("Targets")
+    shown = [target for target in targets() if target.verdict(results) != NOT_MEASURED]
     rows = [_target_row(target, results) for target in shown]
-    yield from _table(["Store", "Figure", "Goal", "dibs", ""], rows, is_markdown=is_markdown)
-    yield from _titled("Where dibs loses", is_markdown=is_markdown)
+    yield from _table(["Store", "Figure", "Goal", "dibs", ""], rows)
+    yield from _titled("Where dibs loses")
     yield from [f"- {line}" for line in losses(results)] or ["Nowhere, among what was measured."]
     yield ""
-    yield from _titled("What was compared", is_markdown=is_markdown)
+    yield from _titled("What was compared")
     yield from _systems(results)
     yield from (*(f"- {key}: {value}" for key, value in results.conditions.items()), "")
 
 
-def _section(results: Results, name: str, metrics: dict[str, Metric], *, is_markdown: bool) -> Iterator[str]:
+def _section(results: Results, name: str, metrics: dict[str, Metric]) -> Iterator[str]:
     scenario = SCENARIOS[name]
-    yield from _titled(scenario.title, is_markdown=is_markdown)
+    yield from _titled(scenario.title)
     yield from (scenario.about, "", *_rounds(results, metrics))
     header = ["System", *(f"{m.title}{f', {m.unit}' if m.unit else ''}" for m in metrics.values())]
     rows = []
@@ -116,7 +88,7 @@ def _section(results: Results, name: str, metrics: dict[str, Metric], *, is_mark
             cells = [cell(results.figures.get(key, {}).get(system.name), metric) for key, metric in metrics.items()]
             if any(found != "–" for found in cells):
                 rows.append([_label(system), *cells])
-    yield from _table(header, rows, is_markdown=is_markdown)
+    yield from _table(header, rows)
     if notes := list(_notes(results, metrics)):
         yield from (*(f"- {note}" for note in notes), "")
 
@@ -188,17 +160,14 @@ def _number(value: float, metric: Metric) -> str:
     return f"{value:,.{metric.digits}f}"
 
 
-def _titled(title: str, *, is_markdown: bool) -> list[str]:
-    return [f"### {title}", ""] if is_markdown else [title, "=" * len(title), ""]
+def _titled(title: str) -> list[str]:
+    return [title, "=" * len(title), ""]
 
 
-def _table(header: Sequence[str], rows: Sequence[Sequence[str]], *, is_markdown: bool) -> list[str]:
+def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
     if not rows:
         return ["Nothing was measured.", ""]
-    if is_markdown:
-        body = [[value.replace("|", "\\|") for value in row] for row in rows]
-        return [*(f"| {' | '.join(line)} |" for line in (header, ["---"] * len(header), *body)), ""]
-    plain = [[value.replace("\\*", "*").replace("`", "") for value in row] for row in (header, *rows)]
+    plain = [[value.replace("`", "") for value in row] for row in (header, *rows)]
     widths = [max(len(row[column]) for row in plain) for column in range(len(header))]
     lines = ["  ".join(value.ljust(width) for value, width in zip(row, widths, strict=True)) for row in plain]
     return [lines[0].rstrip(), "-" * len(lines[0]), *(line.rstrip() for line in lines[1:]), ""]

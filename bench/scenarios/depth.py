@@ -54,14 +54,14 @@ def _metrics(size: Size) -> tuple[Metric, ...]:
     return tuple(
         Metric(f"{key}-{place}", f"{title}, {_name(depth)}", "jobs/s")
         for place, depth in zip(("none", "some", "many"), size.depths, strict=True)
-        for key, title in (("enqueue", "handed over"), ("drain", "worked off"))
+        for key, title in (("enqueue", "enqueued"), ("drain", "drained"))
     )
 
 
 SCENARIO = Scenario(
     name="depth",
     title="Long queues",
-    about="Three queues are filled. Once the machine is at rest, jobs are handed over to each in turn, one by one; "
-    "then 50,000 are worked off of each, with 8 slots where there are any. Filling takes a bulk hand-over.",
+    about="Three queues are filled. Once the machine is at rest, jobs are enqueued to each in turn, one by one; "
+    "then 50,000 are drained from each, with 8 slots where there are any. Filling takes a bulk hand-over.",
     parts=lambda size: (Part(metrics=_metrics(size), measure=_measure, needs_bulk=True, seconds=_seconds),),
 )

@@ -68,7 +68,7 @@ def _parts(_size: Size) -> tuple[Part, ...]:
 
 SCENARIO = Scenario(
     name="drain",
-    title="Working off",
+    title="Drain",
     about="50,000 no-op jobs wait when a worker is started, or what a system takes in 3 s; timed from the first "
     "one's start to the last one's end, for at most 4 s.",
     parts=_parts,

@@ -34,7 +34,7 @@ def _rate(rig: Rig, size: Size) -> float:
 SCENARIO = Scenario(
     name="driver",
     title="Beside the bare driver",
-    about="Jobs are handed over one by one, half a second by dibs and half a second by `sqlite3` or `pika-1`, ten "
+    about="Jobs are enqueued one by one, half a second by dibs and half a second by `sqlite3` or `pika-1`, ten "
     "times in turn; the median of the ratios.",
     parts=lambda _size: (
         Part(metrics=(_METRIC,), measure=_measure, seconds=lambda size: size.turns * 2 * (size.turn_limit + 0.4)),

@@ -1,4 +1,4 @@
-"""How fast jobs are handed over, by one process, with no worker running."""
+"""How fast jobs are enqueued, by one process, with no worker running."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def _parts(_size: Size) -> tuple[Part, ...]:
 
 SCENARIO = Scenario(
     name="enqueue",
-    title="Handing over",
-    about="No-op jobs are handed over by one process, for 3 s; each call returns when the job is stored for good. "
+    title="Enqueue",
+    about="No-op jobs are enqueued by one process, for 3 s; each call returns when the job is stored for good. "
     "In bulk: 10,000 jobs in each call.",
     parts=_parts,
 )

@@ -23,8 +23,8 @@ def _parts(size: Size) -> tuple[Part, ...]:
     return tuple(
         Part(
             metrics=(
-                Metric(f"enqueue-{padding}", f"{padding // 1024} KiB, handed over one by one", "jobs/s"),
-                Metric(f"drain-{padding}", f"{padding // 1024} KiB, worked off", "jobs/s"),
+                Metric(f"enqueue-{padding}", f"{padding // 1024} KiB, enqueued one by one", "jobs/s"),
+                Metric(f"drain-{padding}", f"{padding // 1024} KiB, drained", "jobs/s"),
             ),
             measure=partial(_measure, padding, count),
             seconds=lambda _size, count=count: 3 + count / 500,  # type: ignore[misc]
@@ -36,6 +36,6 @@ def _parts(size: Size) -> tuple[Part, ...]:
 SCENARIO = Scenario(
     name="payload",
     title="Larger jobs",
-    about="As above, with so much text among the arguments; worked off with 8 slots where there are any.",
+    about="As above, with so much text among the arguments; drained with 8 slots where there are any.",
     parts=_parts,
 )

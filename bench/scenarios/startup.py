@@ -60,7 +60,7 @@ def _milliseconds(rig: Rig, words: Sequence[str]) -> float:
 
 SCENARIO = Scenario(
     name="startup",
-    title="Starting",
+    title="Startup",
     about="What a program imports, in a fresh interpreter, less the bare interpreter; the command line's `--help`; "
     "from the start of a worker to the first line of a job that waits for it. Medians of three starts a round.",
     parts=lambda _size: (

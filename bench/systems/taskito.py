@@ -23,7 +23,7 @@ SYSTEMS = (
         worker=_worker,
         durability="`synchronous=NORMAL`, and no option for more",
         configuration="`workers=SLOTS` threads; a process for each executor",
-        weaker="what it accepted is not synced: a power cut may lose it",
+        weaker="does not sync, so a power cut may lose jobs",
         help_command=("taskito", "--help"),
     ),
 )

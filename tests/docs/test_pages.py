@@ -4,7 +4,7 @@ import argparse
 import re
 from collections.abc import Iterator
 
-from dibs.brokers.rabbitmq import wire
+from dibs.brokers.rabbitmq.queues import wire
 from dibs.cli.main import _parser
 from tests.docs.reader import DOCS, ROOT
 

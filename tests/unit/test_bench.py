@@ -24,10 +24,11 @@ from bench.__main__ import main
 from bench.apps import sqlite3 as bare
 from bench.figures import Figure, Metric, Reading, in_turn, percentile
 from bench.job import RECORD, WARM_UP
+from bench.page import BEGIN, END, markdown, replace_section
 from bench.picture import svg
 from bench.processes import Tree
 from bench.records import Drain, Record, Records, summary
-from bench.report import BEGIN, END, cell, losses, markdown, replace_section, text
+from bench.report import cell, losses, text
 from bench.results import Results, load, save
 from bench.rig import Produced, Rig
 from bench.runner import Runner, _commit, _first_words
@@ -290,7 +291,7 @@ def test_a_cell_has_the_median_the_spread_and_what_was_lost() -> None:
     assert cell(figure(1000.0, 3000.0, 2000.0), RATE) == "2,000 (1,000 to 3,000)"
     assert cell(figure(1.25), WAIT) == "1.2"
     assert cell(figure(5.0, lost=3), RATE) == "5, 3 lost"
-    assert cell(figure(None, note="not within 90 s", lost=1), WAIT) == "none\\*, 1 lost"
+    assert cell(figure(None, note="not within 90 s", lost=1), WAIT) == "none*, 1 lost"
     assert cell(None, RATE) == "–"
 
 
@@ -383,7 +384,7 @@ def test_a_peer_that_failed_is_shown_with_the_reason() -> None:
     found.versions["huey"] = {"huey": "3.5"}
     found.excuse("drain.slots", "huey", "failed: The worker did no job within 10 s.")
 
-    for report in (text(found), markdown(found, "benchmarks.svg")):
+    for report in (text(found), markdown(found)):
         assert "taskito (SQLite) was not run: pip install taskito failed" in report
         assert "huey (8 slots): failed: The worker did no job within 10 s." in report
 
@@ -416,14 +417,19 @@ def test_a_quick_run_says_that_its_figures_mean_nothing() -> None:
     assert "mean nothing" not in text(results(dibs=1000.0))
 
 
-def test_the_table_of_the_docs_has_a_row_for_each_system_and_dibs_first() -> None:
-    rows = [
-        line
-        for line in markdown(results(sqlite3=3.0, huey=2.0, dibs=1.0), "a.svg").splitlines()
-        if "(SQLite) |" in line
-    ]
+def test_the_page_shows_each_queue_at_its_best_setting_with_dibs_first_and_where_it_loses() -> None:
+    found = results(sqlite3=9.0, huey=2.0, dibs=1.0)
+    found.metrics["drain.slot"] = RATE
+    found.add("drain.slot", "huey", Reading(3.0))
+    found.add("redelivery.median", "huey", Reading(None, lost=1))
 
-    assert rows == ["| dibs (SQLite) | 1 |", "| huey (SQLite) | 2 |", "| sqlite3 (SQLite) | 3 |"]
+    _, *lines = [line for line in markdown(found).splitlines() if line.startswith(("| ", "- "))]
+
+    assert lines == [
+        "| dibs | – | 1 | – | – | – |",
+        "| huey | – | 3 | – | – | lost |",
+        "- Drain (jobs/s) on SQLite: huey 3, dibs 1",
+    ]
 
 
 def test_columns_line_up_on_a_terminal() -> None:
@@ -447,10 +453,10 @@ def test_a_section_replaces_what_stood_between_the_marks(tmp_path: Path) -> None
         replace_section(page, "new")
 
 
-def test_the_page_of_the_docs_has_its_marks() -> None:
-    page = (ROOT / "docs" / "background" / "benchmarks.md").read_text()
+def test_the_page_shows_the_raw_results_beside_it() -> None:
+    page = ROOT / "docs" / "background" / "benchmarks.md"
 
-    assert page.index(BEGIN) < page.index(END)
+    assert f"{BEGIN}\n\n{markdown(load(page.with_suffix('.json')))}\n\n{END}" in page.read_text()
 
 
 def test_the_picture_is_well_formed_and_draws_the_best_first() -> None:
@@ -674,7 +680,7 @@ def test_other_changes_are_other_code(monkeypatch: pytest.MonkeyPatch) -> None:
     ("words", "said"),
     [
         ("--docs nowhere", "name the folder that has benchmarks.md"),
-        ("--docs unmarked", "put them where the figures are to stand"),
+        ("--docs unmarked", "put them where the figures belong"),
         ("--docs docs --quick", "leave out --docs"),
         ("--docs docs --results quick.json", "leave out --docs"),
         ("--rounds 0", "give 1 or more"),
