@@ -1,0 +1,155 @@
+"""Parse the expression and the zone of a `Cron`. Each error names the mistake and shows the right form."""
+
+from __future__ import annotations
+
+import datetime as dt
+import difflib
+import re
+import zoneinfo
+
+import msgspec
+
+from dibs.errors import BadOption
+from dibs.schedules.cron_pattern import CronPattern
+
+_ALIASES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+#: Hints for the syntax of other cron dialects and for common slips. The first match is shown.
+_HINTS = {
+    r"tz=| [a-z]+/[a-z]| utc$": "Give the time zone separately, as in zone='Europe/Berlin'.",
+    r"^@every": "For an interval, use Every(minutes=5).",
+    r"^@reboot": "To run code when a worker starts, use @app.on_start.",
+    r", | ,": "A list must have no spaces and no empty items.",
+    r"^(\S+ ){5}([/~.]|[a-z]{4})": "Leave out the command of a crontab line.",
+    r"^(\S+ ){5}": "Seconds and years are not supported; for seconds, use Every(seconds=30).",
+    r"#|\b\d*(l|w|lw)\b": "L, W and # are not supported: run on all possible days, such as 28-31 or fri, and check "
+    "the date in the task.",
+    r"\?": "Write * instead of ?.",
+}
+_ITEM = re.compile(r"(?:\*|(?P<first>\w+)(?:-(?P<last>\w+))?)(?:/0*(?P<step>\d{1,9}))?", re.ASCII)
+_NUMBER = re.compile(r"0*([0-9]{1,2})")
+_MONTH_DAYS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
+
+
+class _Field(msgspec.Struct, frozen=True):
+    label: str
+    low: int
+    high: int
+    #: The names of the values from `low` on.
+    names: tuple[str, ...] = ()
+
+
+_MINUTE = _Field("minute", 0, 59)
+_HOUR = _Field("hour", 0, 23)
+_DAY = _Field("day of the month", 1, 31)
+_MONTH = _Field("month", 1, 12, ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"))
+_WEEKDAY = _Field("weekday", 0, 7, ("sun", "mon", "tue", "wed", "thu", "fri", "sat"))
+
+
+def parse(expression: object) -> CronPattern:
+    """Return the pattern of a cron expression, or raise `BadOption`."""
+    text = " ".join(str(expression).lower().split())
+    try:
+        if not isinstance(expression, str):
+            raise BadOption("the expression must be a string")
+        if invalid := re.search(r"[^\t -~]", expression.strip(" \t\r\n")):
+            raise BadOption(f"the character {invalid[0]!r} is not allowed")
+        return _parse_fields(_ALIASES.get(text, text).split())
+    except BadOption as error:
+        hint = next((f" {hint}" for pattern, hint in _HINTS.items() if re.search(pattern, text[:200])), "")
+        raise BadOption(f"Cron({expression!r}): {error}.{hint} Example: Cron('30 9 * * mon-fri')") from None
+
+
+def _parse_fields(fields: list[str]) -> CronPattern:
+    if fields and fields[0].startswith("@"):
+        raise BadOption(f"the only aliases are {', '.join(_ALIASES)}")
+    if len(fields) != 5:
+        raise BadOption(f"expected five fields (minute, hour, day of the month, month, weekday), got {len(fields)}")
+    minute, hour, day, month, weekday = fields
+    pattern = CronPattern(
+        minutes=_parse_field(minute, _MINUTE),
+        hours=_parse_field(hour, _HOUR),
+        days=() if day == "*" and weekday != "*" else _parse_field(day, _DAY),
+        months=_parse_field(month, _MONTH),
+        weekdays=() if weekday == "*" else _parse_field(weekday, _WEEKDAY),
+        has_fixed_hours=not hour.startswith("*"),
+    )
+    if "*" not in (day, weekday) and "*/" in day + weekday:  # implementations of cron disagree about this
+        raise BadOption(
+            "with */n in a day field it is unclear whether one or both day fields must match. Set one of them to *, "
+            "or write a range such as 1-31/2 to run when either matches"
+        )
+    longest = max(_MONTH_DAYS[number - 1] for number in pattern.months)
+    if not pattern.weekdays and pattern.days[0] > longest:
+        raise BadOption(f"this date never occurs, because month {month} has at most {longest} days")
+    return pattern
+
+
+def _parse_field(text: str, field: _Field) -> tuple[int, ...]:
+    values = {value for item in text.split(",") for value in _parse_item(item, field)}
+    return tuple(sorted({value or 7 for value in values} if field is _WEEKDAY else values))
+
+
+def _parse_item(item: str, field: _Field) -> range:
+    match = _ITEM.fullmatch(item)
+    if match is None:
+        raise BadOption(
+            f"{field.label} {item!r} must be *, a value in {field.low}-{field.high}, a range (1-5) or a step (*/2)"
+        )
+    first = _parse_value(match["first"], field) if match["first"] else field.low
+    if match["last"]:
+        last = _parse_value(match["last"], field)
+        if field is _WEEKDAY:
+            last = last or 7
+    else:
+        last = first if match["first"] and not match["step"] else field.high
+    if first > last:
+        raise BadOption(f"{field.label} range {item} runs backwards; write {first}-{field.high},{field.low}-{last}")
+    step, size = int(match["step"] or 1), len(field.names) or field.high - field.low + 1
+    if not 1 <= step <= size:
+        raise BadOption(
+            f"the step in {field.label} {item!r} must be 1-{size}; for other intervals, use a rule such as "
+            "Every(minutes=90)"
+        )
+    return range(first, last + 1, step)
+
+
+def _parse_value(text: str, field: _Field) -> int:
+    if text in field.names:
+        return field.low + field.names.index(text)
+    if (number := _NUMBER.fullmatch(text)) and field.low <= int(number[1]) <= field.high:
+        return int(number[1])
+    names = f" or one of {', '.join(field.names)}" if field.names else ""
+    raise BadOption(f"{field.label} {text!r} must be {field.low}-{field.high}{names}")
+
+
+def load_zone(name: object) -> dt.tzinfo:
+    """Return the time zone with this name, or raise `BadOption`. UTC needs no time zone data."""
+    if name == "UTC":
+        return dt.UTC
+    if not isinstance(name, str) or name == "localtime":  # workers on two machines would disagree about localtime
+        raise BadOption(f"zone={name!r}: must be the name of an IANA time zone, such as 'Europe/Berlin'.")
+    try:
+        return zoneinfo.ZoneInfo(name)
+    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+        raise BadOption(f"zone={name!r}: {_explain_unknown_zone(name)}") from None
+
+
+def _explain_unknown_zone(name: str) -> str:
+    zones = sorted(zoneinfo.available_timezones())
+    if not zones:
+        return "this system has no time zone data. Install it: pip install tzdata"
+    known = {key.lower(): zone for zone in zones for key in (zone, zone.rpartition("/")[2])}
+    hint = ""
+    if re.search(r"[+-]\d", name):
+        hint = " Fixed offsets have names with the sign reversed: UTC+2 is 'Etc/GMT-2'."
+    elif similar := difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.9):  # or CEST would match EST
+        hint = f" Did you mean {known[similar[0]]!r}?"
+    return f"unknown time zone. Use an IANA name such as 'Europe/Berlin'.{hint}"

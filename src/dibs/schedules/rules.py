@@ -1,0 +1,188 @@
+"""The rules that say when a schedule ticks: `Cron` and `Every`.
+
+Rules are immutable values and never read the clock. The cron parser and `zoneinfo` are imported by the first `Cron`,
+which keeps `import dibs` light.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from abc import ABC, abstractmethod
+from typing import Literal, get_args
+
+from dibs.errors import BadOption
+
+CatchUp = Literal["last", "none", "all"]
+
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+_MILLISECOND = dt.timedelta(milliseconds=1)
+_SHORTEST, _LONGEST = dt.timedelta(seconds=1), dt.timedelta(days=36_525)
+
+
+class Rule(ABC):
+    """The times at which a schedule ticks, and how it treats missed and overlapping ticks."""
+
+    def __init__(self, catch_up: CatchUp, overlap: bool) -> None:
+        if catch_up not in get_args(CatchUp):
+            raise BadOption(f"catch_up={catch_up!r}: must be 'last', 'none' or 'all'.")
+        if not isinstance(overlap, bool):
+            raise BadOption(f"overlap={overlap!r}: must be True or False.")
+        if catch_up == "all" and not overlap:
+            raise BadOption("catch_up='all' enqueues several jobs at once. Write catch_up='all', overlap=True.")
+        self._catch_up: CatchUp = catch_up
+        self._overlap = overlap
+
+    @property
+    def catch_up(self) -> CatchUp:
+        """Which missed ticks run after downtime."""
+        return self._catch_up
+
+    @property
+    def overlap(self) -> bool:
+        """Whether a tick is enqueued while the previous job is unfinished."""
+        return self._overlap
+
+    def after(self, moment: dt.datetime) -> dt.datetime:
+        """Return the first tick strictly after `moment`, as an aware datetime in the rule's zone.
+
+        Raises:
+            BadOption: `moment` is not an aware datetime, or the tick is outside the years 1 to 9999.
+        """
+        if not isinstance(moment, dt.datetime) or moment.utcoffset() is None:
+            raise BadOption(f"after({moment!r}) needs a datetime with a time zone, such as datetime.now(UTC).")
+        try:
+            return self._after(moment.astimezone(dt.UTC))
+        except OverflowError:
+            raise BadOption(f"The tick of {self!r} after {moment} is outside the range of datetime.") from None
+
+    def __repr__(self) -> str:
+        catch_up = "" if self._catch_up == "last" else f", catch_up={self._catch_up!r}"
+        overlap = ", overlap=True" if self._overlap else ""
+        return f"{type(self).__name__}({self._format_arguments()}{catch_up}{overlap})"
+
+    def __eq__(self, other: object) -> bool:
+        return repr(self) == repr(other) if isinstance(other, Rule) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash(repr(self))
+
+    @abstractmethod
+    def _after(self, moment: dt.datetime) -> dt.datetime:
+        """Return the first tick after a moment in UTC."""
+
+    @abstractmethod
+    def _format_arguments(self) -> str:
+        """Return the arguments that define the ticks, normalized, because equality depends on them."""
+
+
+class Cron(Rule):
+    """Tick at the times of a cron expression: `Cron("0 9 * * mon-fri", zone="America/New_York")`.
+
+    When clocks change, a rule with fixed hours ticks once: at the end of the gap if its time is skipped, and the
+    first time if it is repeated. A rule whose hour starts with `*` ticks whenever the local clock matches.
+
+    Args:
+        expression: minute, hour, day of the month, month and weekday (0 and 7 are Sunday). Each is `*`, a value
+            (`5`, `jan`, `mon`), a range (`1-5`), a step (`*/15`, `10-50/20`) or a list of these. If both day fields
+            are restricted, either may match. Aliases: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`,
+            `@yearly` and `@annually`.
+        zone: the name of an IANA time zone.
+        catch_up: which missed ticks run after downtime: "last", "none", or "all" (up to 100; needs `overlap`).
+        overlap: enqueue a tick even if the previous job is unfinished. By default that tick is skipped.
+
+    Raises:
+        BadOption: the expression or an option is invalid, the date never occurs, or the zone is unknown.
+    """
+
+    def __init__(
+        self, expression: str, *, zone: str = "UTC", catch_up: CatchUp = "last", overlap: bool = False
+    ) -> None:
+        from dibs.schedules import cron_syntax  # noqa: PLC0415
+
+        super().__init__(catch_up, overlap)
+        self._pattern = cron_syntax.parse(expression)
+        self._zone = cron_syntax.load_zone(zone)
+        self._expression = " ".join(expression.lower().split())
+
+    @property
+    def expression(self) -> str:
+        """The expression in lower case, with single spaces."""
+        return self._expression
+
+    @property
+    def zone(self) -> str:
+        """The name of the time zone."""
+        return str(self._zone)
+
+    def _after(self, moment: dt.datetime) -> dt.datetime:
+        return self._pattern.after(moment, self._zone).astimezone(self._zone)
+
+    def _format_arguments(self) -> str:
+        return repr(self._expression) + ("" if self.zone == "UTC" else f", zone={self.zone!r}")
+
+
+class Every(Rule):
+    """Tick at a fixed interval, given with the keywords of `timedelta`: `Every(minutes=5)`.
+
+    Ticks count from 1970-01-01 00:00 UTC, so a restart does not shift them. `Every(days=1)` ticks at midnight UTC
+    and `Every(weeks=1)` on Thursdays. Use `Cron` to choose the time or the day.
+
+    Args:
+        catch_up, overlap: as for `Cron`.
+
+    Raises:
+        BadOption: the interval is under one second or over 100 years, or an option is invalid.
+    """
+
+    def __init__(
+        self,
+        *,
+        weeks: float = 0,
+        days: float = 0,
+        hours: float = 0,
+        minutes: float = 0,
+        seconds: float = 0,
+        milliseconds: float = 0,
+        microseconds: float = 0,
+        catch_up: CatchUp = "last",
+        overlap: bool = False,
+    ) -> None:
+        super().__init__(catch_up, overlap)
+        self._interval = _make_interval(
+            weeks=weeks,
+            days=days,
+            hours=hours,
+            minutes=minutes,
+            seconds=seconds,
+            milliseconds=milliseconds,
+            microseconds=microseconds,
+        )
+
+    @property
+    def interval(self) -> dt.timedelta:
+        """The time between two ticks, rounded to milliseconds."""
+        return self._interval
+
+    def _after(self, moment: dt.datetime) -> dt.datetime:
+        return _EPOCH + ((moment - _EPOCH) // self._interval + 1) * self._interval
+
+    def _format_arguments(self) -> str:
+        for unit in ("days", "hours", "minutes", "seconds"):
+            count, rest = divmod(self._interval, dt.timedelta(**{unit: 1}))
+            if not rest:
+                return f"{unit}={count}"
+        return f"seconds={self._interval.total_seconds()}"
+
+
+def _make_interval(**units: float) -> dt.timedelta:
+    try:
+        interval = dt.timedelta(**units)
+    except (TypeError, ValueError, OverflowError):
+        interval = None
+    if interval is None or not _SHORTEST <= interval <= _LONGEST:
+        given = ", ".join(f"{unit}={value!r}" for unit, value in units.items() if value != 0)
+        raise BadOption(
+            f"Every({given}): the interval must be given in numbers, from 1 second to 100 years. "
+            "Example: Every(minutes=5)"
+        )
+    return round(interval / _MILLISECOND) * _MILLISECOND  # times are stored in milliseconds
