@@ -19,6 +19,7 @@ FLOORS = {
     "dibs.model": 0,
     "dibs.text": 0,
     "dibs.process": 0,
+    "dibs.schedules": 0,
     "dibs.functions": 1,
     "dibs.ledger": 1,
     "dibs.brokers.contract": 1,

@@ -49,6 +49,7 @@ from dibs.outcome import (
     RetryIn,
     Run,
 )
+from dibs.schedules.rules import Cron, Every
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 
@@ -68,11 +69,13 @@ __all__ = [
     "BrokerUnavailable",
     "Bury",
     "Cancelled",
+    "Cron",
     "CurrentJob",
     "Dead",
     "Dibs",
     "DibsError",
     "Done",
+    "Every",
     "HandoverUncertain",
     "Job",
     "JobCancelled",
