@@ -14,8 +14,8 @@ from dibs.cli.main import main
 
 PRELOADED = [
     "app",
-    "loading",
-    "function",
+    "execution.loading",
+    "functions.function",
     "brokers.sqlite.broker",
     "brokers.sqlite.ledger",
     "brokers.rabbitmq.broker",
