@@ -208,7 +208,7 @@ def test_ids_that_are_not_there_are_named_and_the_others_are_done(shell: Shell) 
     ("arguments", "said"),
     [
         (["list", "nosuch"], "no queue 'nosuch'"),
-        (["list", "--limit", "3"], "name it"),
+        (["list", "--limit", "3"], "need a queue"),
         (["show", "x", "-q", "nosuch"], "no queue 'nosuch'"),
         (["show", "nosuch"], "no dead letter 'nosuch'"),
         (["replay", "x", "-q", "nosuch"], "no queue 'nosuch'"),

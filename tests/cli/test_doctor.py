@@ -31,7 +31,7 @@ def test_a_problem_is_told_with_why_and_what_mends_it(shell: Shell) -> None:
         "",
         "problem: 1 job ready in queue 'plain', and no worker consumes it.  [nobody-consumes]",
         "   why: Jobs do not run until a worker consumes their queue.",
-        "  mend: dibs worker module:app -q plain",
+        "   fix: dibs worker module:app -q plain",
     ]
 
 

@@ -76,7 +76,7 @@ def test_a_message_keeps_its_blanks(shell):
         (["enqueue", "tasks:app.add", "[" * 50_000 + "]" * 50_000], "nested too deeply"),
         (["enqueue", "tasks:app.add", "9" * 5000], "too many digits"),
         (["send", "q", "x", "--stdin"], "either TEXT or --stdin"),
-        (["dashboard", "--bind", "127.0.0.1:" + "9" * 5000], "is no address"),
+        (["dashboard", "--bind", "127.0.0.1:" + "9" * 5000], "is not an address"),
     ],
     ids=lambda value: value if isinstance(value, str) else value[0],
 )

@@ -53,7 +53,7 @@ def test_jobs_are_listed_newest_first_with_what_they_say(shell: Shell, three: Se
 
     lines = shell.ok("jobs").out.splitlines()
 
-    assert lines[0].split() == ["id", "status", "queue", "task", "attempt", "last", "took", "says"]
+    assert lines[0].split() == ["id", "status", "queue", "task", "attempt", "last", "took", "details"]
     assert [line.split()[:4] for line in lines[1:]] == [
         [delayed, "delayed", "default", "tasks.add"],
         [dead, "dead", "fragile", "tasks.fail"],
@@ -67,7 +67,7 @@ def test_jobs_are_listed_newest_first_with_what_they_say(shell: Shell, three: Se
     [
         (60, "id status queue task last"),
         (100, "id status queue task attempt last took"),
-        (140, "id status queue task attempt last took says"),
+        (140, "id status queue task attempt last took details"),
     ],
 )
 def test_a_terminal_is_shown_what_it_has_room_for(

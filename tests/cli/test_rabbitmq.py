@@ -95,7 +95,7 @@ def test_a_burst_does_not_wait_for_what_is_paused(rabbit_shell: Shell) -> None:
 def test_without_an_app_and_a_ledger_it_must_be_told_the_queue(rabbit_shell: Shell, command: str) -> None:
     url = f"{rabbit_shell.env['DIBS_URL']}?ledger=off"
 
-    assert "can't list its queues. Name one" in rabbit_shell.refused(*command.split(), DIBS_APP="", DIBS_URL=url)
+    assert "can't list its queues. Name a queue" in rabbit_shell.refused(*command.split(), DIBS_APP="", DIBS_URL=url)
 
 
 def test_queues_that_nobody_names_are_known_from_the_ledger(rabbit_shell: Shell) -> None:
@@ -153,7 +153,7 @@ def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) ->
 
     assert (
         said
-        == f"{job_id}  requested: a worker ends it; if it is running, other jobs of its executor may be restarted\n"
+        == f"{job_id}  requested: a worker stops it; if it is running, other jobs of its executor may be restarted\n"
     )
     assert "was cancelled" in shell.refused("result", job_id, "--wait", "20", code=6)
 
@@ -200,7 +200,7 @@ def test_during_an_alarm_all_is_told_but_who_is_at_work(rabbit_shell: Shell, rab
     assert {info["name"] for info in queues} == {"default", "fragile", "plain"}
     assert [info["id"] for info in jobs.json()["jobs"]] == [job_id]
     assert "low on memory" in jobs.err
-    assert "workers can't be seen" in seen
+    assert "workers are unavailable" in seen
     assert "no failures" in seen
     assert "low on memory" in refused
 

@@ -34,7 +34,7 @@ def test_what_waits_is_cancelled_and_each_is_told(shell: Shell) -> None:
     ran = shell.ok("cancel", ready, delayed, ready)
 
     assert ran.out.splitlines() == [f"{ready}  cancelled", f"{delayed}  cancelled"]
-    assert shell.ok("cancel", ready).out == f"{ready}  over: it had ended already\n"
+    assert shell.ok("cancel", ready).out == f"{ready}  over: the job had already finished\n"
     shell.ok("worker", "tasks:app", "-p", "1", "--burst")
     assert [job["status"] for job in shell.ok("jobs", "--json").json()["jobs"]] == ["cancelled", "cancelled"]
 

@@ -40,7 +40,7 @@ def test_a_url_is_no_queue_and_its_password_is_not_shown(shell: Shell, closed_po
     ran = shell.dibs(*command.split(), f"amqp://ann:s3cret@127.0.0.1:{closed_port}/", *["text"] * (command == "send"))
 
     assert ran.code == 2
-    assert "Give it as --url" in ran.err
+    assert "Pass it with --url" in ran.err
     assert "s3cret" not in ran.out + ran.err
 
 

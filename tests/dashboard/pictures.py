@@ -112,7 +112,7 @@ class Shop(Source):
         """Return what failed last."""
         found = (
             ("hooks.deliver", "webhooks", "httpx.ConnectTimeout: timed out", "retry"),
-            ("mail.welcome", "mail", "ValueError: 'a@b' is no address", "dead"),
+            ("mail.welcome", "mail", "ValueError: 'a@b' is not an address", "dead"),
             ("shop.resize", "default", None, "lost"),
         )
         return [

@@ -139,7 +139,7 @@ def test_the_footer_names_the_time_zone_of_the_moment(scene: Scene, monkeypatch:
             monkeypatch.undo()
             time.tzset()
 
-    assert "Times are the server’s, JST" in page
+    assert "Server time (JST)" in page
 
 
 def test_what_destroys_asks_first(scene: Scene) -> None:
@@ -152,7 +152,7 @@ def test_what_destroys_asks_first(scene: Scene) -> None:
         fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', asked.text))
         done = client.post("/act", data={**fields, "sure": "1"})
 
-    assert "Delete every job that waits in queue reports, for good?" in asked.text
+    assert "Delete all waiting jobs in queue reports permanently?" in asked.text
     assert before == 2
     assert done.headers["location"] == "/queues?did=purge&n=3"
     assert next(info.ready for info in scene.broker.queues() if info.name == "reports") == 0
@@ -240,7 +240,7 @@ def test_a_wrong_token_does_not_let_in(scene: Scene) -> None:
         page = client.get("/jobs")
 
     assert answer.status_code == 403
-    assert "That is not right." in answer.text
+    assert "Login failed." in answer.text
     assert page.status_code == 303
 
 

@@ -14,6 +14,7 @@ import httpx
 import pytest
 
 from dibs.cli.main import main
+from dibs.text.extras import install_command
 from tests.cli.conftest import DIBS, Shell
 
 TOKEN = "a token that is long enough"
@@ -89,7 +90,7 @@ def test_a_port_that_is_taken_is_one_line(shell: Shell) -> None:
 
 @pytest.mark.parametrize("bind", ["5555", "localhost", "127.0.0.1:x", "127.0.0.1:99999", ":80"])
 def test_an_address_that_is_none_is_refused(shell: Shell, bind: str) -> None:
-    assert "is no address" in shell.refused("dashboard", "--bind", bind)
+    assert "is not an address" in shell.refused("dashboard", "--bind", bind)
 
 
 @pytest.mark.parametrize("bind", ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"])
@@ -100,7 +101,7 @@ def test_an_address_that_others_reach_needs_a_token(tmp_path, monkeypatch, capsy
 
     out, err = capsys.readouterr()
     assert (code, out) == (2, "")
-    assert re.fullmatch("dibs: .*needs to know whom to let in.*\n", err)
+    assert re.fullmatch("dibs: .*needs a login.*\n", err)
 
 
 @pytest.mark.parametrize(
@@ -149,4 +150,5 @@ def test_without_the_extra_it_says_what_to_install(shell: Shell) -> None:
 
     said = shell.refused("dashboard", "--bind", "127.0.0.1:0", PYTHONPATH=str(shell.directory))
 
-    assert said == "dibs: The dashboard needs starlette, which is not installed. pip install 'dibs[dashboard]'\n"
+    install = install_command("dashboard")
+    assert said == f"dibs: The dashboard needs starlette, which is not installed. Install it: {install}\n"

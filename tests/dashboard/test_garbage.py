@@ -101,7 +101,7 @@ def test_nothing_is_dropped_where_more_fits_than_was_asked_about(scene: Scene) -
         answer = client.post("/act", data={**form, "token": token_of(client.get("/queues").text)})
 
     assert answer.status_code == 400
-    assert "more dead letters fit than you were asked about" in answer.text
+    assert "more dead letters match now than you confirmed" in answer.text
     assert [info.dead for info in scene.broker.queues() if info.dead] == [dead]
 
 

@@ -205,12 +205,12 @@ def test_letters_are_ticked_all_at_once_and_replayed(browser: Browser, scene: Sc
 
     with served(scene.app) as dashboard, eye(browser) as tab:
         page = tab.open(f"{dashboard.url}/dead")
-        expect(page.get_by_role("button", name="Replay ticked")).to_be_disabled()
-        page.get_by_label("Tick all of this page").check()
-        page.get_by_role("button", name="Replay ticked").click()
+        expect(page.get_by_role("button", name="Replay selected")).to_be_disabled()
+        page.get_by_label("Select all on this page").check()
+        page.get_by_role("button", name="Replay selected").click()
 
-        expect(page.locator(".notice[role=status]")).to_have_text("3 put back into their queues.")
-        expect(page.locator("[data-live=live_dead]")).to_contain_text("Nothing was set aside.")
+        expect(page.locator(".notice[role=status]")).to_have_text("3 replayed.")
+        expect(page.locator("[data-live=live_dead]")).to_contain_text("No dead letters.")
     assert [info.ready for info in scene.broker.queues() if info.name == "hooks"] == [3]
 
 
@@ -223,10 +223,10 @@ def test_letters_that_fit_a_filter_are_dropped_after_a_question(browser: Browser
         page.get_by_label("Reason").select_option("buried")
         page.get_by_role("button", name="Filter").click()
         expect(page.locator("input[name=letter]")).to_have_count(1)
-        page.get_by_role("button", name="Drop all that fit…").click()
+        page.get_by_role("button", name="Drop all matching…").click()
         expect(page.get_by_role("heading")).to_have_text("Drop 1 dead letter of all queues, with reason buried?")
         scene.ran("hooks", Dead("buried", "died while somebody thought", run=a_run()), "shop.other")
-        page.get_by_role("button", name="Drop them for good").click()
+        page.get_by_role("button", name="Drop permanently").click()
 
         expect(page.locator(".notice[role=status]")).to_have_text("1 dropped.")
     assert [info.dead for info in scene.broker.queues() if info.name == "hooks"] == [4]
@@ -239,9 +239,9 @@ def test_a_running_job_is_cancelled_after_a_question(browser: Browser, scene: Sc
         page = tab.open(f"{dashboard.url}/job?id={job_id}")
         page.get_by_role("button", name="Cancel…").click()
         expect(page.locator("main")).to_contain_text("other jobs of its executor may be restarted")
-        page.get_by_role("button", name="Cancel it").click()
+        page.get_by_role("button", name="Cancel job").click()
 
-        expect(page.locator(".notice[role=status]")).to_contain_text("Cancelling was asked for")
+        expect(page.locator(".notice[role=status]")).to_contain_text("Cancel requested")
     assert [delivery.message.id for delivery in scene.held_to_cancel()] == [job_id]
 
 
@@ -269,7 +269,7 @@ def test_the_focus_returns_to_a_button_or_goes_to_its_result(browser, scene):
 
         page.get_by_label("Purge mail").press("Enter")
         expect(page.get_by_text("No, go back")).to_be_focused()
-        page.get_by_text("Delete them").press("Enter")
+        page.get_by_text("Delete jobs").press("Enter")
         expect(page.get_by_text("1 waiting jobs deleted.")).to_be_focused()
 
 

@@ -84,9 +84,9 @@ def test_all_dead_letters_of_a_queue_are_replayed_at_once(browser: Browser, crow
 
     with served(crowd) as dashboard, eye(browser) as tab:
         page = tab.open(f"{dashboard.url}/dead?queue=reports")
-        page.get_by_role("button", name="Replay all that fit…").click()
-        page.get_by_role("button", name="Put them back").click()
+        page.get_by_role("button", name="Replay all matching…").click()
+        page.get_by_role("button", name="Replay", exact=True).click()
 
-        expect(page.locator(".notice[role=status]")).to_have_text(f"{dead['reports']} put back into their queues.")
+        expect(page.locator(".notice[role=status]")).to_have_text(f"{dead['reports']} replayed.")
     after = {info.name: info.dead for info in crowd.broker.queues()}
     assert after == {**dead, "reports": 0}

@@ -32,7 +32,7 @@ def test_it_is_mounted_in_starlette(browser: Browser, scene: Scene) -> None:
         page.keyboard.press("Enter")
         page.get_by_role("button", name="Replay").click()
 
-        expect(page.locator(".notice[role=status]")).to_have_text("1 put back into their queues.")
+        expect(page.locator(".notice[role=status]")).to_have_text("1 replayed.")
         assert page.url.startswith(f"{url}/ops/dibs/job?id=")
 
 

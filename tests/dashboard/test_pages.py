@@ -109,7 +109,7 @@ def test_a_private_job_shows_neither_arguments_nor_error(browser: Browser, scene
         tab.open(f"{dashboard.url}/dead")
         tab.page.get_by_role("link", name="shop.secret").click()
 
-        tab.page.get_by_text("Its task is private").wait_for()
+        tab.page.get_by_text("This job is private").wait_for()
         assert "swordfish" not in tab.page.content()
 
 
@@ -149,7 +149,7 @@ def test_a_page_reads_without_javascript(browser: Browser, scene: Scene) -> None
         assert "ConnectionError: no answer within 10 s" in tab.page.locator(".trace").inner_text()
         tab.page.get_by_role("button", name="Replay").click()
         tab.page.locator("#did").wait_for()
-        assert "1 put back into their queues." in tab.page.locator("main").inner_text()
+        assert "1 replayed." in tab.page.locator("main").inner_text()
 
 
 def test_arguments_are_called_as_their_task_calls_them(browser: Browser, scene: Scene) -> None:

@@ -70,8 +70,8 @@ def test_pages_show_what_workers_do_and_survive_the_server(
 
         page = tab.open(f"{dashboard.url}/dead")
         page.get_by_role("button", name="Replay all…").click()
-        page.get_by_role("button", name="Put them back").click()
-        expect(page.locator(".notice[role=status]")).to_have_text("1 put back into their queues.")
+        page.get_by_role("button", name="Replay", exact=True).click()
+        expect(page.locator(".notice[role=status]")).to_have_text("1 replayed.")
     app.close()
 
 
@@ -102,7 +102,7 @@ def test_without_a_ledger_queues_are_shown_and_it_is_said_why(browser: Browser, 
         for path in ("/", "/queues", "/jobs", "/dead", "/workers", "/job?id=1"):
             page = tab.open(dashboard.url + path)
             tab.check()
-            expect(page.locator(".notice.warn")).to_contain_text("what became of jobs is not known")
+            expect(page.locator(".notice.warn")).to_contain_text("job history is unavailable")
         page = tab.open(f"{dashboard.url}/queues")
         expect(page.locator("tr[data-key=default]")).to_contain_text("1")
     app.close()
@@ -127,7 +127,7 @@ def test_during_an_alarm_pages_and_metrics_are_served(rabbit_node: Node) -> None
     assert {page.status_code for page in pages.values()} == {200}, pages["/metrics"].text
     assert job.id in pages["/jobs"].text
     assert "low on memory" in pages["/workers"].text
-    assert "No worker is alive" not in pages["/workers"].text
+    assert "No worker is running" not in pages["/workers"].text
     assert 'dibs_queue_ready{queue="default"} 1' in pages["/metrics"].text
 
 

@@ -119,7 +119,7 @@ def test_how_far_a_ledger_was_read_is_told_while_it_is_read_first(
     source.minutes(0)
     source.minutes(0)
 
-    assert told == ["The ledger is read for the first time: 25% of 1,200 records."]
+    assert told == ["Reading the ledger for the first time: 25% of 1,200 records."]
     assert source.why_late(8.0) == "The broker has not answered for 8 seconds."
 
 

@@ -189,7 +189,7 @@ def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCapture
     async def story(watch: Watch) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             looks.error = ZeroDivisionError("a fault")
-            assert "could not be made" in str((await next_news(follow)).gone)
+            assert "could not be rendered" in str((await next_news(follow)).gone)
             looks.error = None
             while (await next_news(follow)).gone is not None:
                 pass

@@ -40,7 +40,7 @@ paused: mail (3 ready)
 
 
  queue default
- p pause/resume   ↑↓ choose   Tab pane   ? help   q quit"""
+ p pause/resume   ↑↓ select   Tab pane   ? help   q quit"""
 
 HOSTILE = "\x1b[2Jevil\n\u202etxt.exe\t世界 e\u0301"
 
@@ -157,7 +157,7 @@ def test_a_broker_that_is_gone_is_named_above_what_was_seen_last() -> None:
 
     lines = text_of(draw(busy(trouble=text), 80, 24)).splitlines()
 
-    assert lines[1] == "no answer; shown is what was seen at 08:00:00"
+    assert lines[1] == "no answer; showing data from 08:00:00"
     assert " ".join(lines[2:4]) == text
     assert lines[5].startswith("▸ default")
 
@@ -168,8 +168,8 @@ def test_without_a_ledger_it_does_not_say_that_there_are_no_workers() -> None:
     shown = text_of(draw(busy(look=look), 80, 24))
 
     assert "ledger=off" in shown
-    assert "workers can't be seen" in shown
-    assert "failures can't be seen" in shown
+    assert "workers are unavailable" in shown
+    assert "failures are unavailable" in shown
 
 
 def test_what_is_to_be_done_is_asked_first() -> None:
@@ -199,7 +199,7 @@ def test_queues_in_which_nothing_begins_are_named_above_though_they_are_out_of_s
     lines = draw(busy(look=look), 80, 24)
 
     assert lines[2:4] == [
-        (("nobody consumes: z (1,234 ready), y (5 ready)", "bad"),),
+        (("no consumer: z (1,234 ready), y (5 ready)", "bad"),),
         (("paused: zz (2 ready)", "warn"),),
     ]
 
@@ -211,7 +211,7 @@ def test_a_queue_says_why_its_jobs_wait() -> None:
 
     assert told(1, 2, 3) == told(1, 2, 3, ready=1) == told(1, 2, 3, 4) == " queue mail"
     assert told(1, 2, 3, 4, ready=1) == " queue mail · jobs wait for a slot: all of its workers are busy"
-    assert told(ready=1, consumers=0) == " queue mail · jobs wait, and nobody consumes it"
+    assert told(ready=1, consumers=0) == " queue mail · jobs are waiting, but it has no consumer"
 
 
 def test_numbers_stand_near_their_names_however_wide_the_screen_is() -> None:

@@ -28,7 +28,7 @@ _MASKS = (
 AT_80 = """\
 dibs top  PLACE  CLOCK
 1 ready   1 of 1 slots busy   RATE done   RATE failed   1 dead
-nobody consumes: other (1 ready)
+no consumer: other (1 ready)
 ▸ QUEUES 3                ready running delayed  dead    done   change consumers
 ▸ fragile                     0       0       0     1     RATE                   1
   mail                        0       1       0     0     RATE                   1
@@ -49,7 +49,7 @@ nobody consumes: other (1 ready)
 
 
  queue fragile
- p pause/resume   ↑↓ choose   Tab pane   ? help   q quit
+ p pause/resume   ↑↓ select   Tab pane   ? help   q quit
 """
 
 #: A task's name has more room there.
@@ -85,7 +85,7 @@ def test_it_fits_80_by_24_and_larger_and_follows_the_window(
 
     tmux.resize(120, 40)
     tmux.wait_until(lambda screen: AT_120 in screen)
-    keys = " p pause/resume   ↑↓ choose   Tab pane   ? help   q quit"
+    keys = " p pause/resume   ↑↓ select   Tab pane   ? help   q quit"
     tmux.wait_until(lambda screen: screen.splitlines()[39:] == [keys])
 
     tmux.resize(40, 10)
@@ -105,7 +105,7 @@ def test_keys_pause_and_resume_a_queue_once_confirmed(
     tmux.press("Down", "p")
     tmux.wait(r"Pause queue mail\? y/n")
     tmux.press("n")
-    tmux.wait("left alone")
+    tmux.wait("nothing changed")
     assert not any(info.is_paused for info in app.broker.queues())
 
     tmux.press("p")
@@ -211,11 +211,11 @@ def test_a_file_that_is_gone_is_told_and_a_new_one_is_shown(shell: Shell, tmux: 
 
     for path in shell.directory.glob("queue.db*"):
         path.rename(path.with_name(f"aside-{path.name}"))
-    assert "first" in tmux.wait(r"shown is what was seen at(.*\n)+.*removed\s+or\s+replaced")
+    assert "first" in tmux.wait(r"showing data from(.*\n)+.*removed\s+or\s+replaced")
 
     shell.ok("send", "second", "x", DIBS_APP="")
     tmux.wait("▸ second +1 ")
-    assert "first" not in tmux.wait("shown is what was seen at", gone=True)
+    assert "first" not in tmux.wait("showing data from", gone=True)
 
 
 def test_colours_are_for_those_who_want_them(shell: Shell, tmux: Tmux) -> None:

@@ -45,11 +45,11 @@ def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
     tmux.wait(" paused ")
 
     rabbit_node.kill()
-    tmux.wait("shown is what was seen at")
+    tmux.wait("showing data from")
     tmux.wait("tasks.fail")
 
     rabbit_node.start()
-    tmux.wait("shown is what was seen at", gone=True)
+    tmux.wait("showing data from", gone=True)
     tmux.resize(120, 40)
     tmux.wait("45% half way")
     tmux.press("2", "Down")
@@ -77,7 +77,7 @@ def test_a_queue_whose_worker_is_busy_is_not_said_to_have_nobody(
     assert address
     with urllib.request.urlopen(address[0], timeout=20) as answer:
         metrics = answer.read().decode()
-    assert "nobody consumes" not in seen
+    assert "no consumer" not in seen
     assert len(re.findall(r"^(?:fragile|mail) .* 1$", seen, re.MULTILINE)) == 2
     assert len(re.findall(r"^dibs_queue_consumers{.*} 1$", metrics, re.MULTILINE)) == 2
 

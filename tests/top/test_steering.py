@@ -44,7 +44,7 @@ def test_a_deed_is_done_once_it_is_confirmed(keys: list[str], deed: Deed) -> Non
 def test_any_key_but_y_is_a_no(key: str) -> None:
     state, done = after("p", key)
 
-    assert (state.question, state.said, state.is_quitting, done) == (None, "left alone", False, [])
+    assert (state.question, state.said, state.is_quitting, done) == (None, "nothing changed", False, [])
 
 
 @pytest.mark.parametrize("keys", [["c"], ["r"], ["2", "p"], ["2", "c"], ["3", "down", "r"]])
@@ -52,7 +52,7 @@ def test_what_can_not_be_done_to_the_chosen_row_says_what_can(keys: list[str]) -
     state, done = after(*keys, "y")
 
     assert done == []
-    assert after(*keys)[0].said.startswith("Choose a ")
+    assert after(*keys)[0].said.startswith("Select a ")
     assert state.question is None
 
 

@@ -67,7 +67,7 @@ def test_the_bar_fits_on_one_row_which_is_all_that_can_be_taken_away(monkeypatch
 def test_what_went_before_it_was_read_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     said = take_in(io.StringIO(), monkeypatch, patience=60.0, missed=1200)
 
-    assert said.startswith("dibs: 1,200 entries of the ledger were deleted before they were read here")
+    assert said.startswith("dibs: 1,200 entries of the ledger were deleted before they were read,")
 
 
 def test_where_it_takes_no_time_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,35 +30,35 @@ _LARGEST_COUNT, LONGEST_WAIT = 10**15, 10**9
 
 def add_broker(parser: argparse.ArgumentParser) -> None:
     """Add the options that say which broker is meant."""
-    parser.add_argument("--url", help="the broker (default: the app's own, $DIBS_URL, or sqlite:///dibs.db)")
-    parser.add_argument("--app", default=os.environ.get("DIBS_APP"), help="module:app (default: $DIBS_APP)")
+    parser.add_argument("--url", help="broker URL (default: the app's URL, $DIBS_URL or sqlite:///dibs.db)")
+    parser.add_argument(
+        "--app", default=os.environ.get("DIBS_APP"), help="the app as module:app (default: $DIBS_APP)"
+    )
 
 
 def add_json(parser: argparse.ArgumentParser) -> None:
     """Add `--json`, which every command that shows something has."""
-    parser.add_argument("--json", action="store_true", help="print JSON, for programs")
+    parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
     """Add `--yes`, which every command that destroys something has."""
-    parser.add_argument("--yes", action="store_true", help="do not ask")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
 @contextmanager
-def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, hands_over: bool = False) -> Iterator[Dibs]:
-    """Yield the app that is meant: the one that is named, or one without tasks; close it at the end.
+def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueues: bool = False) -> Iterator[Dibs]:
+    """Yield the named app, or an app without tasks, and close it afterwards.
 
-    Only what hands jobs over makes a file that is not there: one that only looks would call a typo, or a volume that
-    is not mounted, an empty broker. Stray spaces around the names in `options` are removed here, so read them
-    inside the block.
+    Stray spaces around the names in `options` are removed here, so read them inside the block.
 
     Args:
-        options: of the command.
-        patience: seconds that it waits for the broker.
-        hands_over: it hands jobs over.
+        options: the command's options.
+        patience: seconds to wait for the broker.
+        enqueues: create a missing file. Other commands must not, or a typo would look like an empty broker.
 
     Raises:
-        UsageError: its broker is in this process alone, so a command would talk to itself.
+        UsageError: the broker exists only in this process.
     """
     import logging  # noqa: PLC0415
 
@@ -68,19 +68,19 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, hands_
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
-    app.use(options.url, may_create=None if hands_over else False, patience=patience)
+    app.use(options.url, may_create=None if enqueues else False, patience=patience)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
     if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself
         logging.getLogger("dibs.producer").addHandler(warnings)
     try:
-        if parse(app.url).scheme == "memory":  # what it can do would tell as well, but a server has to be asked that
+        if parse(app.url).scheme == "memory":  # `capabilities.is_shared` would cost every command a connection
             raise UsageError(
-                f"{app.broker.location} is in one process alone, so this command would only talk to itself. Name "
+                f"{app.broker.location} exists only inside one process, so a command cannot reach it. Name "
                 "another broker with --url or DIBS_URL."
             )
         if has_padding(options):
-            remove_padding(options, app.broker, creates=hands_over)
+            remove_padding(options, app.broker, creates=enqueues)
         yield app
     finally:
         logging.getLogger("dibs.producer").removeHandler(warnings)
@@ -102,7 +102,7 @@ def require_queues(app: Dibs, names: Collection[str] = ()) -> None:
     """
     if not names and not app.queue_names and not app.broker.capabilities.lists_queues:
         raise UsageError(
-            f"{app.broker.location} can't list its queues. Name one, or the app that has them (--app or DIBS_APP)."
+            f"{app.broker.location} can't list its queues. Name a queue, or the app (--app or DIBS_APP)."
         )
 
 
@@ -149,7 +149,7 @@ def at_least_one(text: str) -> int:
 def read_queue(text: str) -> str:
     """Read the name of a queue. A URL is none: its password would be shown with the name, and stored."""
     if "://" in text:
-        raise argparse.ArgumentTypeError("this is a URL, and no queue. Give it as --url.")
+        raise argparse.ArgumentTypeError("this is a URL, not a queue. Pass it with --url.")
     return text
 
 
@@ -169,7 +169,7 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
     if options.yes:
         return True
     if not has_terminal():
-        print(f"dibs: {question} Nobody is there to be asked; give --yes.", file=sys.stderr)
+        print(f"dibs: {question} There is no terminal to ask on. Confirm with --yes.", file=sys.stderr)
         return False
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)  # stdout may be a file that a program reads
     try:

@@ -38,7 +38,7 @@ def catching_up(ledger: Ledger) -> Iterator[Ledger]:
         screen.clear()
     if ledger.missed:
         print(
-            f"dibs: {ledger.missed:,} entries of the ledger were deleted before they were read here, so what "
-            "they said of jobs is missing. See ledger_age= and ledger_bytes= for the URL.",
+            f"dibs: {ledger.missed:,} entries of the ledger were deleted before they were read, so some job "
+            "history is missing. To keep more, raise ledger_age= and ledger_bytes= in the URL.",
             file=sys.stderr,
         )

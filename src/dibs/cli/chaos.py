@@ -1,35 +1,70 @@
-"""`dibs chaos`: kill everything again and again, and count what was lost."""
+"""`dibs chaos`: kill processes at random and check that no job is lost."""
 
 from __future__ import annotations
 
 import argparse
 
-_HELP = "kill workers, producers and the broker again and again, and count what was lost"
 _DESCRIPTION = """\
-Start producers and workers on a broker, kill them with SIGKILL at random moments, and account for every job of which
-a producer was told that it is stored. Ends with a table, and with code 4 if anything was lost or another promise was
-broken. Uses queues of its own, named dibs-chaos.*, which it leaves behind empty.
+Start producers and workers, kill them with SIGKILL at random moments, and
+account for every job that was enqueued successfully. The exit code is 4 if a
+job was lost or another guarantee was broken.
+
+The test uses its own queues, named dibs-chaos.*, and leaves them empty.
+"""
+_EPILOG = """\
+faults:
+  Three producers and four workers run. About once per second, an executor, a
+  supervisor, a whole worker, a producer or all of them get SIGKILL, or a
+  worker gets SIGTERM, or a supervisor is frozen for up to four seconds. Killed
+  processes restart within 1.5 seconds. --seed, --jobs and --seconds determine
+  the plan, but not which job a fault hits.
+
+report:
+  Each stored job must be done, or dead because it always fails or crashed
+  three times. The report counts jobs that are lost, wrongly dead, left over in
+  a queue, or run although their enqueue failed. It also counts unexpected
+  exits, and the time from each kill to the rerun. After a failure, the
+  affected jobs are printed and the logs are kept. In the JSON report, "told"
+  (stored) is the sum of done, dead, wrongly_dead, lost and open.
+
+limits:
+  The test needs Linux, and refuses to start if its queues have consumers.
+  After a crash, RabbitMQ can hold a delayed job back for three minutes, so
+  --patience must be longer than that.
 """
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "chaos", help=_HELP, description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
+        "chaos",
+        help="kill processes at random and check that no job is lost",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
     )
-    parser.add_argument("--url", help="the broker (default: an SQLite file of its own)")
-    parser.add_argument("--jobs", type=int, default=1500, metavar="N", help="how many are handed over (1500)")
+    parser.add_argument("--url", help="broker URL (default: a temporary SQLite file)")
+    parser.add_argument("--jobs", type=int, default=1500, metavar="N", help="jobs to enqueue (default: 1500)")
     parser.add_argument(
-        "--seconds", type=float, default=30.0, metavar="S", help="how long faults are made, about one a second (30)"
+        "--seconds",
+        type=float,
+        default=30.0,
+        metavar="S",
+        help="how long to inject faults, about one per second (default: 30)",
     )
-    parser.add_argument("--seed", type=int, metavar="K", help="repeat the plan of another run (default: a new one)")
+    parser.add_argument("--seed", type=int, metavar="K", help="repeat the plan of another run (default: random)")
     parser.add_argument(
         "--patience", type=float, default=240.0, metavar="SECONDS",
-        help="without one more job accounted for, after which what is open is lost (240)",
+        help="count unfinished jobs as lost after this long without progress (default: 240)",
     )  # fmt: skip
-    parser.add_argument("--kill-broker", metavar="COMMAND", help="a shell command that kills the broker's process")
-    parser.add_argument("--start-broker", metavar="COMMAND", help="one that starts it again")
-    parser.add_argument("--json", action="store_true", help="print the report as JSON, for programs")
+    parser.add_argument(
+        "--kill-broker",
+        metavar="COMMAND",
+        help="shell command that kills the broker, run every 20 seconds; requires --start-broker",
+    )
+    parser.add_argument("--start-broker", metavar="COMMAND", help="shell command that restarts the broker")
+    parser.add_argument(
+        "--json", action="store_true", help="print the report as JSON, and progress on standard error"
+    )
     parser.set_defaults(run=run)
 
 

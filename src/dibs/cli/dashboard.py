@@ -1,4 +1,4 @@
-"""`dibs dashboard`: a page that shows at a glance whether all is well."""
+"""`dibs dashboard`: serve the web dashboard."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from dibs.cli.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
 from dibs.text.escaping import trimmed
+from dibs.text.extras import install_command
 
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access
@@ -22,29 +23,37 @@ _BIND = "127.0.0.1:5555"
 #: A file with a longer line is not the file that was meant.
 _LONGEST_SECRET = 1_000_000
 
+_DESCRIPTION = """\
+Serve the web dashboard, and Prometheus metrics at /metrics. This needs the
+"dashboard" extra.
+
+By default only this machine can connect. Any other --bind address requires a
+token, or a user and a password. Secrets are read from a file or the
+environment, because other users of the machine can see command lines.
+"""
+_EPILOG = """\
+environment:
+  DIBS_DASHBOARD_TOKEN     the token itself, instead of --token
+  DIBS_DASHBOARD_PASSWORD  the password itself, instead of --password
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "dashboard",
-        help="serve a page that shows all of it live",
-        description="Serve the dashboard. It listens on this machine alone, unless --bind says otherwise; then it "
-        "needs a token, or a user and a password. They are read from files or the environment, as everybody on the "
-        "machine can read a command line.",
+        "dashboard", help="serve the web dashboard", description=_DESCRIPTION, epilog=_EPILOG
     )
-    parser.add_argument("--bind", default=_BIND, metavar="HOST:PORT", help=f"where to listen ({_BIND})")
+    parser.add_argument("--bind", default=_BIND, metavar="HOST:PORT", help=f"address to listen on (default: {_BIND})")
     parser.add_argument(
         "--token",
         type=Path,
         metavar="FILE",
-        help="let in who knows the token in this file (or $DIBS_DASHBOARD_TOKEN)",
+        help="file with the access token, at least 16 characters",
     )
-    parser.add_argument("--user", metavar="NAME", help="let in this user, with a password")
-    parser.add_argument(
-        "--password", type=Path, metavar="FILE", help="the file that has it (or $DIBS_DASHBOARD_PASSWORD)"
-    )
-    parser.add_argument("--read-only", action="store_true", help="change nothing")
-    parser.add_argument("--hide-arguments", action="store_true", help="show neither arguments nor results")
+    parser.add_argument("--user", metavar="NAME", help="user name for the login; requires a password")
+    parser.add_argument("--password", type=Path, metavar="FILE", help="file with the password, at least 8 characters")
+    parser.add_argument("--read-only", action="store_true", help="disable all actions")
+    parser.add_argument("--hide-arguments", action="store_true", help="hide the arguments and results of jobs")
     add_broker(parser)
     parser.set_defaults(run=run)
 
@@ -56,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
         from dibs.dashboard.suggestions import Target  # noqa: PLC0415
     except ModuleNotFoundError as error:
         raise UsageError(
-            f"The dashboard needs {error.name}, which is not installed. pip install 'dibs[dashboard]'"
+            f"The dashboard needs {error.name}, which is not installed. Install it: {install_command('dashboard')}"
         ) from None
 
     host, port = read_address(options.bind)
@@ -67,7 +76,7 @@ def run(options: argparse.Namespace) -> int:
             app, host, port, access, read_only=options.read_only, hide_arguments=options.hide_arguments, target=target
         )
         # Not the broker's own word, which may not be there yet.
-        print(f"dibs dashboard at {server.address} shows {mask(app.url)}; Ctrl-C ends it", flush=True)
+        print(f"dibs dashboard at {server.address} shows {mask(app.url)}; press Ctrl-C to stop", flush=True)
         server.serve()
     return 0
 
@@ -82,7 +91,7 @@ def read_address(text: str) -> tuple[str, int]:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     if not colon or not host or not host.isprintable() or not port.isdecimal() or float(port) > 65535:
-        raise BadOption(f"--bind {text!r} is no address. Write HOST:PORT, as in {_BIND} or [::1]:5555.")
+        raise BadOption(f"--bind {text!r} is not an address. Write HOST:PORT, as in {_BIND} or [::1]:5555.")
     return host, int(float(port))
 
 
@@ -93,7 +102,7 @@ def _read_access(options: argparse.Namespace) -> Access:
         if options.password is not None:
             raise BadOption("--password needs --user.")
         if os.environ.get("DIBS_DASHBOARD_PASSWORD"):  # else it would let in everybody, who was told otherwise
-            raise BadOption("$DIBS_DASHBOARD_PASSWORD needs --user. Name the user, or unset it.")
+            raise BadOption("$DIBS_DASHBOARD_PASSWORD needs --user. Name the user, or unset the variable.")
     token = _read_secret(options.token, "DIBS_DASHBOARD_TOKEN") if options.user is None else None
     if options.user is not None and options.token is not None:
         raise BadOption("Give either --token, or --user and --password.")

@@ -1,4 +1,4 @@
-"""`dibs dead`: what was set aside: see it, replay it, drop it."""
+"""`dibs dead`: list, replay or drop dead letters."""
 
 from __future__ import annotations
 
@@ -40,41 +40,101 @@ _TABLE_REST, _LEAST_ERROR = 25, 20
 
 T = TypeVar("T")
 
+_DESCRIPTION = """\
+List, replay or drop dead letters: jobs and messages that will not be retried.
+
+On RabbitMQ, only one command at a time can read the dead letters of a queue,
+and they are not counted meanwhile. Queue names come from the command line or
+the app, or else from the ledger.
+"""
+_EPILOG = """\
+reasons:
+  failed         the job used up its retries, raised an exception that is not
+                 in retry_on, or expired before its retry
+  buried         the task raised Bury, or an exception in bury_on
+  crashed        the executor died three times while it ran the job
+  unknown-task   no worker had the task for an hour
+  bad-arguments  the arguments do not match the task's parameters
+  unreadable     the body is not a valid job
+  no-consumer    a plain message arrived in a queue without @app.consumer
+  expired        the job expired before it started
+"""
+_LIST = """\
+List the dead letters of a queue, oldest first. If there are more, the command
+for the next page is printed.
+
+Without a queue, count the dead letters of all queues by task, reason and
+exception type, and show the newest error of each group.
+
+A dead letter from another program may have no time of death. It then matches
+neither --older nor --newer.
+"""
+_LIST_EPILOG = """\
+JSON output (an array):
+  dead letters  the fields of dibs dead show
+  groups        queue, task, reason, exception, count, oldest, newest and error
+                of each
+"""
+_SHOW_EPILOG = """\
+JSON output:
+  id, queue, task         "task" is null for a plain message
+  reason                  empty if another program dead-lettered the message
+  died, enqueued          times in UTC, or null
+  worker                  host:pid of the last worker, or null
+  attempts, crashes       a run that crashed does not count as an attempt
+  priority, content_type  as the sender set them
+  headers, properties     as the sender set them
+  error                   the error with its traceback
+  body, body_base64       the message as text or, if it is binary, in base64
+"""
+_REPLAY = """\
+Requeue dead letters. Each job keeps its id and its history, starts again at
+attempt 1, and no longer expires. A replay by id needs no confirmation.
+"""
+_SELECTING = """\
+Select the dead letters by id, by filters, by both, or with --all. Jobs that
+die while the command waits for your confirmation are not affected. If an id is
+not found, the others are still processed and the exit code is 2.
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command and its verbs to the command line."""
     parser = commands.add_parser(
-        "dead", help="see, replay or drop what was set aside", description="See, replay or drop dead letters."
+        "dead", help="list, replay or drop dead letters", description=_DESCRIPTION, epilog=_EPILOG
     )
-    verbs = parser.add_subparsers(title="verbs", metavar="VERB", required=True)
+    verbs = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     listing = verbs.add_parser(
         "list",
-        help="list dead letters, oldest first; without a queue, count them by task, reason and exception type",
-        description="List the dead letters of a queue, oldest first. Without a queue: count those of all queues by "
-        "task, reason and exception type, with the newest error of each group.",
+        help="list the dead letters of a queue, or summarize all queues",
+        description=_LIST,
+        epilog=_LIST_EPILOG,
     )
-    listing.add_argument("queue", nargs="?", type=read_queue, metavar="QUEUE")
+    listing.add_argument("queue", nargs="?", type=read_queue, metavar="QUEUE", help="the queue to list")
     _add_filters(listing)
-    listing.add_argument("--limit", type=at_least_one, metavar="N", help="how many (50)")
-    listing.add_argument("--after", metavar="ID", help="go on behind this one")
+    listing.add_argument("--limit", type=at_least_one, metavar="N", help="list at most N (default: 50)")
+    listing.add_argument("--after", metavar="ID", help="continue after this dead letter")
     add_json(listing)
     listing.set_defaults(run=list_dead)
 
-    show = verbs.add_parser("show", help="show one dead letter, whole")
-    show.add_argument("id", metavar="ID")
+    show = verbs.add_parser(
+        "show",
+        help="show one dead letter",
+        description="Show one dead letter with its error and body. Times are in your time zone.",
+        epilog=_SHOW_EPILOG,
+    )
+    show.add_argument("id", metavar="ID", help="the job id")
     _add_queue(show)
     add_json(show)
     show.set_defaults(run=show_dead)
 
-    for name, what in (("replay", "put back into the queue"), ("drop", "delete for good")):
-        verb = verbs.add_parser(
-            name,
-            help=what,
-            description=f"{what.capitalize()}: those with these ids, or those that fit all filters, or --all. "
-            "Filters given with ids narrow them down.",
-        )
-        verb.add_argument("ids", nargs="*", metavar="ID")
+    for name, summary, description in (
+        ("replay", "requeue dead letters", _REPLAY),
+        ("drop", "delete dead letters permanently", "Delete dead letters permanently.\n"),
+    ):
+        verb = verbs.add_parser(name, help=summary, description=f"{description}\n{_SELECTING}")
+        verb.add_argument("ids", nargs="*", metavar="ID", help="job ids")
         _add_queue(verb)
         _add_filters(verb)
         verb.add_argument("--all", action="store_true", help="every dead letter of the queue, or of all queues")
@@ -86,16 +146,16 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 
 def _add_queue(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-q", "--queue", metavar="QUEUE", help="look in this queue only (all)")
+    parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue (default: all)")
 
 
 def _add_filters(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--task", help="only those of this task")
-    parser.add_argument("--reason", help="only those with this reason: failed, crashed, unknown-task, …")
+    parser.add_argument("--task", help="only this task, by its full or short name")
+    parser.add_argument("--reason", help="only this reason, such as failed, crashed or expired")
     parser.add_argument(
-        "--older", type=read_span, metavar="AGE", help="only those that died longer ago: 30s, 15m, 2h, 7d"
+        "--older", type=read_span, metavar="AGE", help="only jobs that died more than AGE ago: 30s, 15m, 2h, 7d"
     )
-    parser.add_argument("--newer", type=read_span, metavar="AGE", help="only those that died since then")
+    parser.add_argument("--newer", type=read_span, metavar="AGE", help="only jobs that died within the last AGE")
 
 
 def _selection(options: argparse.Namespace) -> Selection:
@@ -215,7 +275,7 @@ def _next_page(options: argparse.Namespace, selection: Selection, after: str) ->
 
 def _summarize(options: argparse.Namespace) -> int:
     if options.limit is not None or options.after is not None:
-        raise UsageError("--limit and --after go on in one queue: name it.")
+        raise UsageError("--limit and --after need a queue. Name one.")
     rows = []
     with open_app(options) as app:
         queues = _queues(app, options)
@@ -269,7 +329,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
 
     if options.all == (_selection(options) != EVERY):
         raise UsageError(
-            "Say which dead letters: by their ids, by --task, --reason, --older or --newer, or --all for every one"
+            "Select dead letters by id or filter (--task, --reason, --older, --newer), or with --all"
             + (", but not both." if options.all else ".")
         )
     with _open(options) as app:
@@ -304,8 +364,8 @@ def _question(app: Dibs, verb: str, counts: dict[str, int]) -> str:
         queue if len(counts) == 1 else f"{queue} ({count})" for queue, count in counts.items()
     )
     if verb == "replay":
-        return f"Put {what} at {app.broker.location} back to be run again?"
-    return f"Delete {what} at {app.broker.location} for good?"
+        return f"Replay {what} at {app.broker.location}?"
+    return f"Delete {what} at {app.broker.location} permanently?"
 
 
 def _listed(queues: list[str]) -> str:

@@ -1,14 +1,24 @@
-"""`dibs demo`: the main job, on real processes, with a worker killed on the way."""
+"""`dibs demo`: watch three workers share jobs while one is killed."""
 
 from __future__ import annotations
 
 import argparse
 
+_DESCRIPTION = """\
+Run jobs on three workers, and kill one worker in the middle of a job. The demo
+ends with a timeline and the numbers of jobs that were sent, done, lost and run
+twice. The exit code is 1 if a guarantee was broken.
+
+On RabbitMQ the demo leaves empty queues in the namespace dibs-demo.
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser("demo", help="see three workers compete, and one of them killed")
-    parser.add_argument("--url", help="the broker (default: an SQLite file of its own)")
+    parser = commands.add_parser(
+        "demo", help="watch three workers share jobs while one is killed", description=_DESCRIPTION
+    )
+    parser.add_argument("--url", help="broker URL (default: a temporary SQLite file)")
     parser.set_defaults(run=run)
 
 

@@ -1,4 +1,4 @@
-"""`dibs doctor`: what is wrong with what dibs runs on, and how to mend it."""
+"""`dibs doctor`: find problems and suggest fixes."""
 
 from __future__ import annotations
 
@@ -21,19 +21,94 @@ _SICK = 9
 #: Seconds that the broker may take to answer.
 _PATIENCE = 5.0
 
+_DESCRIPTION = """\
+Check the broker, queues, workers and jobs. Each finding says what is wrong,
+why it matters and how to fix it. The command changes nothing.
+
+The exit code is 9 if there is a problem, and 0 if there are only warnings and
+notes.
+"""
+_EPILOG = """\
+severities:
+  problem             jobs are lost, stuck or refused, or soon will be
+  warning             jobs are at risk
+  note                for your information
+
+findings on every broker:
+  nobody-consumes     jobs are ready in a queue without a consumer
+  unknown-task        no worker of the queue has the task of a waiting job
+  stuck               a job has waited over a minute although a slot is free
+  paused              jobs wait in a paused queue
+  dead-letters        there are dead letters
+  dead-letters-grow   ten or more jobs died in the last hour, and over twice as
+                      many as in the hour before
+  crashes             jobs crashed their executor, and are waiting or died in
+                      the last two hours
+  versions-differ     workers run another version of dibs
+  silent-consumer     a consumer is another program or a hanging worker
+  clock-skew          a clock is more than five seconds off
+  unreadable          a check could not get its data
+
+findings on SQLite:
+  store-unusable      the file is missing, is not a database, is mounted
+                      without its directory, or cannot be opened
+  no-tables           the file has no tables of dibs
+  newer-schema        a newer version of dibs wrote the file
+  older-schema        the next program that opens the file will migrate it
+  network-filesystem  the file is on a network file system
+  disk-full           under 512 MiB are free; under 64 MiB is a problem
+  file-access         this user cannot use the file, -wal, -shm or -run
+  open-to-all         all users of the machine can read or write the file
+  no-run-directory    the -run directory is missing
+  locked              a process has held the write lock for a second
+  wal-grows           over 64 MiB of the WAL are not checkpointed
+  unproven-worker     a lock file does not show whether its worker is alive
+  stopped-worker      a worker is stopped by SIGSTOP or a debugger
+  strange-rows        another program wrote jobs with an invalid state
+  damaged             PRAGMA quick_check failed (only with --deep)
+  shared-file         other programs have tables in the file, and SQLite is
+                      older than 3.51.3, so their checkpoints can corrupt it
+  old-copy            a migration left a backup of the file
+
+findings on RabbitMQ:
+  alarm               the server blocks publishers, or needs over three seconds
+                      to confirm a message
+  queue-unavailable   a queue's node is down, or the queue is exclusive
+  other-form          a queue has an unexpected type or argument
+  missing-levels      a delay queue or its exchange is missing
+  other-level         a delay queue has unexpected arguments
+  lost-jobs           delayed jobs found no queue and are in dibs.dead
+  overdue             delayed jobs are over a minute late
+  missing-rights      the user lacks a permission that a producer (problem) or
+                      a worker (warning) needs
+  no-ledger           a stream of the ledger is missing
+  other-stream        a stream of the ledger has an unexpected type or limit
+  ledger-unread       the ledger could not be read within three seconds
+  dropping-policy     a policy drops messages, or limits deliveries or run time
+  consumer-timeout    the server's consumer timeout affects long jobs
+  server-too-old      the server is older than 3.10
+
+The checks for stuck, overdue and crashed jobs cover the newest 1,000 jobs.
+Policies and the server's clock come from the management API, at the AMQP port
+plus 10,000 and with the same login. Its data is up to ten seconds old.
+
+JSON output:
+  location, server  the broker and its version
+  not_asked         the checks that could not run, with the reason
+  findings          name (stable), severity (problem, warning or note), what,
+                    why and mend (the fix) of each
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "doctor",
-        help="say what is wrong with what dibs runs on, and how to mend it",
-        description="Look at the broker, the queues, the workers and the jobs, and say what is wrong: what, why it "
-        "matters, and what mends it. Changes nothing. Exit code 9: there is a problem; warnings and notes alone: 0.",
+        "doctor", help="find problems and suggest fixes", description=_DESCRIPTION, epilog=_EPILOG
     )
     parser.add_argument(
-        "names", nargs="*", type=read_queue, metavar="QUEUE", help="these too, where the broker can't list its queues"
+        "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to check (RabbitMQ cannot list them)"
     )
-    parser.add_argument("--deep", action="store_true", help="read the whole SQLite file, however long that takes")
+    parser.add_argument("--deep", action="store_true", help="check the whole SQLite file for corruption (slow)")
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)
@@ -74,7 +149,7 @@ def _examine(options: argparse.Namespace) -> Scene:
         may_create=False,
     )
     if broker.location == "memory://":
-        raise UsageError("memory:// is in one process alone: there is nothing to look at.")
+        raise UsageError("memory:// exists only inside one process. Name another broker with --url or DIBS_URL.")
     try:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)
@@ -114,10 +189,10 @@ def _as_json(scene: Scene, findings: list[Finding]) -> dict[str, Any]:
 def _show(scene: Scene, findings: list[Finding]) -> None:
     print(f"{scene.facts.location}  {scene.facts.server}")
     for left_out in scene.facts.not_asked:
-        print(f"not asked: {visible(left_out)}")
+        print(f"not checked: {visible(left_out)}")
     for finding in findings:
         print(f"\n{finding.severity}: {visible(finding.what)}  [{finding.name}]")
         print(f"   why: {visible(finding.why)}")
-        print(f"  mend: {visible(finding.mend)}")
+        print(f"   fix: {visible(finding.mend)}")
     if not findings:
         print("nothing wrong")

@@ -1,4 +1,4 @@
-"""`dibs enqueue`: hand over a job."""
+"""`dibs enqueue`: enqueue a job."""
 
 from __future__ import annotations
 
@@ -19,30 +19,44 @@ if TYPE_CHECKING:
 #: An error repeats at most so many characters of an argument.
 _SHOWN = 200
 
+_DESCRIPTION = """\
+Enqueue one job and print its id.
+
+Arguments are JSON, so a string needs its own quotes. A number for a Decimal
+keeps the digits that you typed.
+"""
+_EPILOG = """\
+examples:
+  dibs enqueue tasks:app.resize '"a.png"' 200
+  dibs enqueue tasks:app.resize '"a.png"' --kw width=200 --delay 60
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser("enqueue", help="hand over a job", description="Hand over one job and print its id.")
-    parser.add_argument("task", metavar="module:app.task", help="e.g. shop:app.resize")
-    parser.add_argument("args", nargs="*", metavar="JSON", help="positional arguments: '\"a.png\"' 200 '[1, 2]'")
-    parser.add_argument("--kw", action="append", default=[], metavar="NAME=JSON", help="a keyword argument")
-    parser.add_argument("--delay", type=float, metavar="SECONDS", help="before it may start")
-    parser.add_argument("--queue", help="instead of the task's own")
-    parser.add_argument("--id", help="the job's id, instead of a new one")
-    parser.add_argument("--url", help="the broker (default: the app's own)")
+    parser = commands.add_parser("enqueue", help="enqueue a job", description=_DESCRIPTION, epilog=_EPILOG)
+    parser.add_argument("task", metavar="module:app.task", help="the app, and the task's short or full name")
+    parser.add_argument("args", nargs="*", metavar="JSON", help="positional arguments of the task")
+    parser.add_argument(
+        "--kw", action="append", default=[], metavar="NAME=JSON", help="a keyword argument; repeatable"
+    )
+    parser.add_argument("--delay", type=float, metavar="SECONDS", help="delay before the job can start")
+    parser.add_argument("--queue", help="the queue (default: the task's queue)")
+    parser.add_argument("--id", help="the job id (default: a new one)")
+    parser.add_argument("--url", help="broker URL (default: the app's URL)")
     parser.set_defaults(run=run)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Hand the job over and print its id."""
+    """Enqueue the job and print its id."""
     module, colon, rest = options.task.lstrip().partition(":")
     attribute, dot, name = rest.partition(".")
     if not (colon and dot and name):
-        raise UnknownTask(f"{options.task!r} names no task. Write module:app.task, e.g. shop:app.resize.")
+        raise UnknownTask(f"{options.task!r} does not name a task. Write module:app.task, e.g. shop:app.resize.")
     args = [_read_json(text, f"Argument {number}") for number, text in enumerate(options.args, 1)]
     kwargs = dict(_read_keyword(text) for text in options.kw)
     options.app = f"{module}:{attribute}"
-    with open_app(options, hands_over=True) as app:
+    with open_app(options, enqueues=True) as app:
         task = app.get_task(full_task_name(name, app.tasks))
         args, kwargs = _with_exact_decimals(task, args, kwargs)
         task = task.using(queue=options.queue, delay=options.delay, id=options.id)
@@ -76,7 +90,7 @@ def _read_json(text: str, what: str) -> Any:
         elif text[:1] not in {"[", "{", '"'} and len(text) <= _SHOWN:
             hint = f" A string needs its quotes: {shell(json.dumps(text, ensure_ascii=False))}"
         shown = text if len(text) <= _SHOWN else f"{text[:_SHOWN]}…"
-        raise BadArguments(f"{what} is no JSON: {shown!r} ({error}).{hint}") from None
+        raise BadArguments(f"{what} is not valid JSON: {shown!r} ({error}).{hint}") from None
     except ValueError:
         raise BadArguments(f"{what} has a number with too many digits.") from None
 

@@ -1,4 +1,4 @@
-"""`dibs job`: the whole life of one."""
+"""`dibs job`: show one job with its history."""
 
 from __future__ import annotations
 
@@ -9,16 +9,33 @@ from dibs.cli import lives
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
 
+_DESCRIPTION = """\
+Show one job: its runs, last error, progress, log, result and arguments. Times
+are in your time zone. The arguments, result and errors of a private job are
+not shown.
+
+A run is "lost" if its worker died; RabbitMQ records this only for runs that
+lasted a second or two. A run is "interrupted" if it outlasted --grace or was
+killed because of another job. An interrupted run costs no attempt.
+"""
+_EPILOG = """\
+JSON output (in addition to the fields of dibs jobs):
+  runs               finished runs, oldest first: attempt, started, ended,
+                     worker, outcome and error of each
+  log                the last 100 log lines
+  result             the return value, or null
+  note               why the result or the body was not kept
+  cancel_asked       the time of a pending cancel request, or null
+  body, body_base64  the message as text or, if it is binary, in base64
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "job",
-        help="show the whole life of one job",
-        description="Show the whole life of one job: each run with its worker, times and error, its progress, "
-        "log, result and arguments.",
+        "job", help="show one job with its history", description=_DESCRIPTION, epilog=_EPILOG
     )
-    parser.add_argument("id", metavar="ID")
+    parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)

@@ -1,4 +1,4 @@
-"""`dibs jobs`: what became of whom, newest first."""
+"""`dibs jobs`: list and search jobs, newest first."""
 
 from __future__ import annotations
 
@@ -23,33 +23,65 @@ if TYPE_CHECKING:
     from dibs.ledger.ledger import Ledger
 
 _PAGE = 500
-#: With less room than this it is not worth while to show what jobs say.
-_LEAST_SAYS = 16
+#: The column "details" is left out if it would be narrower than this.
+_LEAST_DETAILS = 16
 #: Seconds between two looks with `--follow`, and how far each looks back: clocks differ.
 _INTERVAL, _OVERLAP = 1.0, 5.0
 #: So many pages are read per look; where more happens than anybody can read, the rest is left out.
 _FOLLOWED_PAGES = 4
 
+_DESCRIPTION = """\
+List the jobs that match all filters, newest first. If there are more, the
+command for the next page is printed.
+
+"last" is the time of the job's last change. "took" is the duration of its
+current or last run. "details" is its progress or its last error.
+"""
+_EPILOG = """\
+examples:
+  dibs jobs --state dead --since 2h
+  dibs jobs --task resize --follow
+
+JSON output (with --follow, one job per line instead):
+  jobs    an array of jobs
+  next    the cursor for --after, or null
+  is_cut  true if the search timed out before the page was full
+
+fields of a job (times are in UTC, or null):
+  id, queue, task         "task" is null for a plain message
+  status                  one of the values of --state
+  priority, private       the job's options
+  attempt                 the number of the current, next or last run
+  crashes                 how often the job crashed its executor
+  enqueued, due, expires  times
+  started, ended, worker  of the current or last run
+  reason, error           why the job is dead, and its last error
+  progress                done, total and note, or null
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "jobs",
-        help="list jobs, newest first",
-        description="List jobs, newest first: what waits, runs, is done, dead or cancelled. Filters add up.",
+        "jobs", help="list and search jobs, newest first", description=_DESCRIPTION, epilog=_EPILOG
     )
     parser.add_argument(
         "--state", action="append", choices=STATUSES, dest="states", metavar="STATE",
-        help=f"only those in it: {', '.join(STATUSES)}; may be repeated",
+        help=f"only this state: {', '.join(STATUSES)}; repeatable",
     )  # fmt: skip
-    parser.add_argument("-q", "--queue", metavar="QUEUE", help="only those of this queue")
-    parser.add_argument("--task", metavar="TASK", help="only those of this task, by its full or short name")
+    parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
+    parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
     parser.add_argument(
-        "--since", type=read_span, metavar="AGE", help="only what was handed over, began or ended since: 15m, 2h, 7d"
+        "--since",
+        type=read_span,
+        metavar="AGE",
+        help="only jobs enqueued, started or finished within the last AGE: 15m, 2h, 7d",
     )
-    parser.add_argument("--limit", type=at_least_one, metavar="N", default=50, help="how many (50)")
-    parser.add_argument("--after", dest="cursor", metavar="CURSOR", help="go on where a list before ended")
-    parser.add_argument("-f", "--follow", action="store_true", help="show what happens from now on, too, as it does")
+    parser.add_argument(
+        "--limit", type=at_least_one, metavar="N", default=50, help="list at most N jobs (default: 50)"
+    )
+    parser.add_argument("--after", dest="cursor", metavar="CURSOR", help="continue after the previous page")
+    parser.add_argument("-f", "--follow", action="store_true", help="keep printing changes, checked once per second")
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)
@@ -58,7 +90,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print the list, and what happens afterwards if asked."""
     if options.follow and options.cursor is not None:
-        raise UsageError("--follow goes on with what is new, and --after with what is old: give one of them.")
+        raise UsageError("--follow and --after cannot be combined. Use one of them.")
     with open_app(options) as app:
         ledger = app.broker.ledger
         with catching_up(ledger):
@@ -111,7 +143,7 @@ def _find(ledger: Ledger, options: argparse.Namespace) -> Page:
 
 def _print(page: Page, options: argparse.Namespace) -> None:
     if page.no_workers is not None:
-        print(f"dibs: {page.no_workers} Jobs that run are shown as ready.", file=sys.stderr)
+        print(f"dibs: {page.no_workers} Running jobs are shown as ready.", file=sys.stderr)
     if options.json:
         print_json({"jobs": [lives.as_json(info) for info in page.jobs], "next": page.next, "is_cut": page.is_cut})
         return
@@ -120,7 +152,7 @@ def _print(page: Page, options: argparse.Namespace) -> None:
     shown = _fit(rows, shutil.get_terminal_size().columns) if sys.stdout.isatty() else rows
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
-        why = "Looking took too long, so this may not be all" if page.is_cut else "There are more"
+        why = "The search timed out, so there may be more" if page.is_cut else "There are more"
         next_page = command(
             "jobs",
             state=options.states,
@@ -138,10 +170,10 @@ def _print(page: Page, options: argparse.Namespace) -> None:
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
     """Leave out of a table what a terminal has no room for; the ids never: they are there to be copied."""
     widths = {name: max(len(name), *(len(str(row[name])) for row in rows)) + 2 for name in (rows[0] if rows else ())}
-    room = width + 2 - sum(widths.values()) + widths.get("says", 0)
-    if room - 2 >= _LEAST_SAYS:
-        return [row | {"says": cut(row["says"], room - 2)} for row in rows]
-    left_out = {"says"}
+    room = width + 2 - sum(widths.values()) + widths.get("details", 0)
+    if room - 2 >= _LEAST_DETAILS:
+        return [row | {"details": cut(row["details"], room - 2)} for row in rows]
+    left_out = {"details"}
     for name in ("took", "attempt"):
         if room < 0:
             left_out.add(name)
@@ -164,8 +196,8 @@ def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
         if is_cut and is_whole:
             is_whole = False
             print(
-                "dibs: There are too many jobs to look at all of them each second, so what becomes of the older ones "
-                "may be missing. Give a narrower filter.",
+                "dibs: There are too many jobs to check every second, so changes of older jobs may be missing. "
+                "Use a narrower filter.",
                 file=sys.stderr,
             )
         for info in reversed(found):

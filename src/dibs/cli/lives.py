@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 _PRIVATE = "private: not shown"
 #: So many characters at most, and at least, of what a job says last.
-_MOST_SAYS, _LEAST_SAYS = 200, 16
+_MOST_DETAILS, _LEAST_DETAILS = 200, 16
 
 
 def as_json(info: JobInfo) -> dict[str, Any]:
@@ -78,7 +78,7 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
         "attempt": info.attempt,
         "last": age(_last(info), now),
         "took": _took(info, now),
-        "says": cut(_says(info), _MOST_SAYS) or "-",
+        "details": cut(_details(info), _MOST_DETAILS) or "-",
     }
 
 
@@ -88,9 +88,9 @@ def as_step(info: JobInfo, width: int) -> str:
     when = "-" if last is None else clock(last).partition(" ")[2]
     head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
-    tail = "  ".join(part for part in (took, _says(info)) if part not in {"", "-"})
+    tail = "  ".join(part for part in (took, _details(info)) if part not in {"", "-"})
     # Never a cut id: it is there to be copied.
-    return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_SAYS))}".rstrip()
+    return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
 
 def as_page(info: JobInfo, now: float) -> str:
@@ -144,7 +144,7 @@ def _took(info: JobInfo, now: float) -> str:
     return span(None if info.ended is None else info.ended - info.started)
 
 
-def _says(info: JobInfo) -> str:
+def _details(info: JobInfo) -> str:
     if info.progress is not None and info.status in {"running", "ready", "delayed"}:
         return _progress(info.progress) or ""
     if info.status in {"done", "cancelled"} or not info.error:
@@ -166,7 +166,7 @@ def _run(run: RunInfo) -> list[str]:
     took = span(None if run.started is None or run.ended is None else run.ended - run.started)
     began = "-" if run.started is None else clock(run.started)
     head = f"  {run.attempt:>3}  {began}  {took:>9}  {run.outcome:<11}  {run.worker or '-'}".rstrip()
-    return [head] if not run.error else [head, f"       {cut(gist(run.error), _MOST_SAYS)}"]
+    return [head] if not run.error else [head, f"       {cut(gist(run.error), _MOST_DETAILS)}"]
 
 
 def _time(ms: int | None, now: float) -> str | None:

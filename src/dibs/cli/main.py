@@ -31,24 +31,36 @@ from dibs.model.url import mask
 from dibs.text.escaping import visible
 from dibs.version import VERSION
 
-_EXIT_CODES = """\
+_EPILOG = """\
+broker:
+  A command uses --url, or else the app's URL, or else DIBS_URL, or else
+  sqlite:///dibs.db in the working directory. Only the commands worker, send,
+  enqueue and move create a missing SQLite file.
+
+values:
+  Options can come before, between or after arguments. Write -- before an
+  argument that starts with a dash. Whitespace and invisible characters around
+  a value are removed, except in a message or an existing name. AGE is a number
+  with a unit: 30s, 15m, 2h or 7d.
+
 exit codes:
-  0  done
-  1  the broker or the system could not do it, or a promise of the demo was broken
-  2  the command was wrong: options, names, URL, app, JSON, or nobody knows the job
-  3  not confirmed: the user said no, or nobody was there to be asked
-  4  dibs chaos found a broken promise: a job was lost, say
-  5  dibs result: the job is dead
-  6  dibs result: it was cancelled
-  7  dibs result: it is not over yet
-  8  dibs result: it is done, and its result is not kept
-  9  dibs doctor found a problem; dibs status --check: no worker consumes a queue
+  0    success
+  1    broker or system error; dibs demo: a guarantee was broken
+  2    invalid option, name, URL, app or JSON; unknown job
+  3    not confirmed
+  4    dibs chaos: a guarantee was broken
+  5    dibs result: the job is dead
+  6    dibs result: the job was cancelled
+  7    dibs result: the job has not finished yet
+  8    dibs result: the job is done, but its result was not kept
+  9    dibs doctor found a problem; dibs status --check: a queue has no worker
   130  interrupted
 
 environment:
-  DIBS_URL  the broker, where --url is not given; else sqlite:///dibs.db
-  DIBS_APP  module:app, where --app is not given
-  DIBS_DASHBOARD_TOKEN, DIBS_DASHBOARD_PASSWORD  what dibs dashboard asks for
+  DIBS_URL                 the broker, unless --url or the app names one
+  DIBS_APP                 the app as module:app, unless the command names one
+  DIBS_DASHBOARD_TOKEN     the token for dibs dashboard
+  DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
 """
 
 #: In the order of the help. Each is a module here.
@@ -143,9 +155,8 @@ def _parser(wanted: str = "") -> argparse.ArgumentParser:
     """Return what reads the command line. Where it begins with a command, no other one is loaded."""
     parser = Parser(
         prog="dibs",
-        description="A work queue: hand jobs over, let any number of workers compete for them.",
-        epilog=_EXIT_CODES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        description="A work queue for Python, on SQLite or RabbitMQ.",
+        epilog=_EPILOG,
     )
     parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help="show the version and exit")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)

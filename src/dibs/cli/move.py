@@ -1,4 +1,4 @@
-"""`dibs move`: carry the backlog from one broker to another."""
+"""`dibs move`: move jobs to another broker."""
 
 from __future__ import annotations
 
@@ -28,25 +28,75 @@ _PATIENCE = 30.0
 #: Seconds between two pictures of the bar, and how wide it is.
 _EVERY, _WIDTH = 0.1, 24
 
+_DESCRIPTION = """\
+Move ready, delayed and dead jobs to another broker. Producers and workers can
+keep running on both. Running jobs stay with their workers, and finished jobs
+stay in the source.
+
+You can interrupt or kill the command at any time; run it again to continue. If
+a killed move may already have sent a job, the job is sent again and reported
+as "possibly twice".
+
+The exit code is 1 if the target refused a job. After an interrupt it is 130,
+or 0 with --follow.
+"""
+_EPILOG = """\
+moved:
+  A job keeps its id, body, headers, options, attempts, due time and last
+  error. Pauses and cancel requests are copied too. Afterwards only the target
+  knows the job. A caller that waits for its result in the source gets an error
+  (SQLite) or waits until its timeout (RabbitMQ).
+
+not moved:
+  A job stays in the source and is reported if it is too large or delayed too
+  long for the target, if it would lose a header, or if another job in an
+  SQLite target has its id. RabbitMQ's queue dibs.dead is not moved.
+
+after an interruption:
+  Run the command again with the same URLs. Until then, up to 500 jobs count as
+  running in an SQLite source and do not run. If the target is gone, move them
+  to another one. An SQLite target stores no id twice. A RabbitMQ target can
+  get the last batch twice; if the source is also RabbitMQ, every redelivered
+  job is reported. Only one move at a time can read a source.
+
+RabbitMQ as the source:
+  Name the queues or the app. The user needs permission to read dibs.delay.*
+  and QUEUE.dead, and to declare dibs.move and dibs.move.*. Do not put a
+  delivery-limit policy on dibs.delay.*: before RabbitMQ 4.3, each pass counts
+  as a delivery, and a delayed job that reaches the limit starts early.
+
+JSON output:
+  moved           queue, state, moved and left of each group
+  total           the number of moved jobs
+  running         the number of running jobs in the source, by queue
+  possibly_twice  jobs that an earlier move may also have sent
+  in_doubt        jobs that the target did not confirm
+  refused         id, queue and why of each refused job
+  error           the error that stopped the move, or null
+
+With --dry-run the output is an array with queue, ready, delayed, dead and
+running of each queue.
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser(
-        "move",
-        help="carry waiting, delayed and dead jobs to another broker",
-        description="Carry waiting, delayed and dead jobs from one broker to another, while producers and workers "
-        "run on both. What is running stays with its worker, what is done in the history of the source. It may be "
-        "interrupted or killed at any moment: run it again and it goes on.",
-    )
-    parser.add_argument("source", metavar="FROM_URL")
-    parser.add_argument("target", metavar="TO_URL")
+    parser = commands.add_parser("move", help="move jobs to another broker", description=_DESCRIPTION, epilog=_EPILOG)
+    parser.add_argument("source", metavar="FROM_URL", help="the source broker")
+    parser.add_argument("target", metavar="TO_URL", help="the target broker")
     parser.add_argument(
-        "-q", "--queue", action="append", default=[], dest="queues", metavar="QUEUE", help="this queue only (all)"
+        "-q",
+        "--queue",
+        action="append",
+        default=[],
+        dest="queues",
+        metavar="QUEUE",
+        help="only this queue; repeatable (default: all, or on RabbitMQ the app's queues)",
     )
     until = parser.add_mutually_exclusive_group()
-    until.add_argument("--wait", action="store_true", help="go on until nothing is running in the source")
-    until.add_argument("--follow", action="store_true", help="go on until Ctrl-C, for producers that are still there")
-    until.add_argument("--dry-run", action="store_true", help="only show what there is to carry")
+    until.add_argument("--wait", action="store_true", help="continue until no job is running in the source")
+    until.add_argument("--follow", action="store_true", help="keep moving new jobs until Ctrl-C")
+    until.add_argument("--dry-run", action="store_true", help="only show what would be moved")
     parser.add_argument(
         "--app",
         default=os.environ.get("DIBS_APP"),
@@ -193,19 +243,19 @@ def _report(
     if error is not None:
         print(f"dibs: {visible(mask(str(error)))}", file=sys.stderr)
     if error is not None or (mover.is_stopped and not options.follow):
-        print("dibs: It is not all moved. Run the same command again to go on.", file=sys.stderr)
+        print("dibs: The move is incomplete. Run the same command again to continue.", file=sys.stderr)
 
 
 def _remarks(origin: Broker, tally: Tally, running: dict[str, int | None]) -> Iterator[str]:
     count = sum(each or 0 for each in running.values())
     if count:
-        yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or give --wait."
+        yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
     elif None in running.values():
-        yield f"{origin.location} can't tell what is running there. Run this again when its workers have ended."
+        yield f"{origin.location} cannot count running jobs. Run this again after its workers have stopped."
     if tally.possibly_twice:
-        yield f"{len(tally.possibly_twice)} were sent though an earlier move may have sent them: see above."
+        yield f"{len(tally.possibly_twice)} may also have been sent by an earlier move; they are listed above."
     if tally.in_doubt:
-        yield f"{len(tally.in_doubt)} may or may not be stored in the target. Run this again: it looks."
+        yield f"{len(tally.in_doubt)} may or may not be stored in the target. Run this again to check."
     for refused in tally.refused.values():
         yield f"left in {refused.queue}: {refused.id}: {refused.why}"
 

@@ -1,4 +1,4 @@
-"""`dibs pause` and `dibs resume`: have no worker take anything of a queue, until it is to."""
+"""`dibs pause` and `dibs resume`: stop and restart the delivery of a queue's jobs."""
 
 from __future__ import annotations
 
@@ -8,18 +8,21 @@ from dibs.cli.arguments import add_broker, open_app, read_queue, tell
 from dibs.cli.filters import warn_if_unknown
 from dibs.model.names import check_queue_name
 
+_DESCRIPTION = """\
+Stop all workers from taking jobs from these queues. Running jobs continue, and
+producers can still enqueue. The pause survives restarts of workers and the
+broker, until you run dibs resume
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add both commands to the command line."""
-    pause = commands.add_parser(
-        "pause",
-        help="have no worker take jobs of a queue",
-        description="Have no worker take a job of these queues any more, until dibs resume. What runs goes on, and "
-        "jobs can be handed over. It outlives workers and the broker.",
+    pause = commands.add_parser("pause", help="pause queues", description=_DESCRIPTION)
+    resume = commands.add_parser(
+        "resume", help="resume paused queues", description="Let workers take jobs from these queues again."
     )
-    resume = commands.add_parser("resume", help="end a pause", description="End the pause of these queues.")
     for parser, is_pause in ((pause, True), (resume, False)):
-        parser.add_argument("queues", nargs="+", type=read_queue, metavar="QUEUE")
+        parser.add_argument("queues", nargs="+", type=read_queue, metavar="QUEUE", help="queue names")
         add_broker(parser)
         parser.set_defaults(run=run, is_pause=is_pause)
 

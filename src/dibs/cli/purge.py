@@ -1,4 +1,4 @@
-"""`dibs purge`: delete what waits in a queue."""
+"""`dibs purge`: delete the waiting jobs of a queue."""
 
 from __future__ import annotations
 
@@ -7,16 +7,19 @@ import argparse
 from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_broker, read_queue
 from dibs.cli.filters import suggesting_queues
 
+_DESCRIPTION = """\
+Delete the ready or the delayed jobs of a queue. Running jobs and dead letters
+stay. RabbitMQ cannot purge delayed jobs.
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser(
-        "purge",
-        help="delete what waits in a queue",
-        description="Delete what waits in a queue, never what is running nor what is dead (see dibs dead drop).",
+    parser = commands.add_parser("purge", help="delete the waiting jobs of a queue", description=_DESCRIPTION)
+    parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to purge")
+    parser.add_argument(
+        "--state", choices=["ready", "delayed"], default="ready", help="the jobs to delete (default: ready)"
     )
-    parser.add_argument("queue", type=read_queue, metavar="QUEUE")
-    parser.add_argument("--state", choices=["ready", "delayed"], default="ready", help="default: ready")
     add_broker(parser)
     add_yes(parser)
     parser.set_defaults(run=run)

@@ -1,4 +1,4 @@
-"""`dibs queues`: what waits where."""
+"""`dibs queues`: list queues with their job counts."""
 
 from __future__ import annotations
 
@@ -30,21 +30,32 @@ if TYPE_CHECKING:
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 2.0
 
+_DESCRIPTION = """\
+List the queues with their numbers of ready, running, delayed and dead jobs,
+and of consumers. "-" means that the broker cannot count it.
+
+On SQLite, all queues are listed. RabbitMQ cannot list its queues, so the names
+come from the command line and the app, or else from the ledger.
+"""
+_EPILOG = """\
+JSON output (an array; with --watch, one array per line):
+  name, is_paused                the queue
+  ready, running, delayed, dead  numbers of jobs, or null
+  consumers                      the number of consumers
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "queues",
-        help="show what waits where",
-        description="Show each queue with what it holds. '-': this broker can't count it. RabbitMQ can't list its "
-        "queues, so there the names are taken from the command line and --app, else from the ledger.",
+        "queues", help="list queues with their job counts", description=_DESCRIPTION, epilog=_EPILOG
     )
     parser.add_argument(
-        "names", nargs="*", type=read_queue, metavar="QUEUE", help="these too, where the broker can't list its queues"
+        "names", nargs="*", type=read_queue, metavar="QUEUE", help="more queues to show (RabbitMQ cannot list them)"
     )
     parser.add_argument(
         "--watch", nargs="?", type=read_interval, const=_INTERVAL, metavar="SECONDS",
-        help=f"show it again and again, every so many seconds ({_INTERVAL:g})",
+        help=f"refresh at this interval (default: {_INTERVAL:g})",
     )  # fmt: skip
     add_broker(parser)
     add_json(parser)

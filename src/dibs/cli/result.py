@@ -1,4 +1,4 @@
-"""`dibs result`: what a job's task returned."""
+"""`dibs result`: print a job's result."""
 
 from __future__ import annotations
 
@@ -16,18 +16,26 @@ if TYPE_CHECKING:
     from dibs.brokers.contract import Broker
 
 _DESCRIPTION = """\
-Print what a job's task returned, as JSON. The exit code says what there is instead; a job that failed has its
-traceback on standard error.
+Print the return value of a job as JSON. If there is none, the exit code gives
+the reason.
+"""
+_EPILOG = """\
+exit codes:
+  2  no job has this id
+  5  the job is dead; its traceback is on standard error
+  6  the job was cancelled
+  7  the job has not finished yet
+  8  the job is done, but its result was not kept
 """
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser("result", help="print what a job returned", description=_DESCRIPTION)
-    parser.add_argument("id", metavar="ID")
+    parser = commands.add_parser("result", help="print a job's result", description=_DESCRIPTION, epilog=_EPILOG)
+    parser.add_argument("id", metavar="ID", help="the job id")
     parser.add_argument(
         "--wait", nargs="?", type=_seconds, const=math.inf, default=0.0, metavar="SECONDS",
-        help="wait until it is over, or for so long at the most",
+        help="wait for the job to finish, at most SECONDS if given",
     )  # fmt: skip
     add_broker(parser)
     parser.set_defaults(run=run)
@@ -66,7 +74,9 @@ def _seconds(text: str) -> float:
     try:
         seconds = float(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds. Write the ID before --wait.") from None
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a number of seconds. Write the ID before --wait."
+        ) from None
     if math.isnan(seconds) or seconds < 0:
         raise argparse.ArgumentTypeError(f"{text!r}: must be 0 seconds or more.")
     return seconds

@@ -1,4 +1,4 @@
-"""`dibs send`: publish plain messages, from the command line or from standard input."""
+"""`dibs send`: publish plain messages."""
 
 from __future__ import annotations
 
@@ -20,27 +20,38 @@ _BATCH = 500
 #: Input without line ends must not fill the memory.
 _LONGEST_LINE = 128 * 1024 * 1024
 
+_DESCRIPTION = """\
+Publish plain messages, one per TEXT, and print their ids. Without --app, a
+missing queue is created.
+
+--stdin sends lines as they arrive, without their line ends, and skips blank
+lines. The input must be UTF-8, or UTF-16 or UTF-32 with a byte order mark.
+After an error, dibs reports the last line that it sent. A TEXT of "-" is an
+ordinary message.
+"""
+_EPILOG = """\
+examples:
+  dibs send task_queue "First message" "Second message"
+  dibs send task_queue --stdin < lines.txt
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser(
-        "send",
-        help="hand over plain messages",
-        description="Hand over plain messages, one per TEXT. Without --app, a queue that does not exist is made.",
-    )
-    parser.add_argument("queue", type=read_queue, metavar="QUEUE")
-    parser.add_argument("texts", nargs="*", default=[], metavar="TEXT")
+    parser = commands.add_parser("send", help="publish plain messages", description=_DESCRIPTION, epilog=_EPILOG)
+    parser.add_argument("queue", type=read_queue, metavar="QUEUE", help="the queue to publish to")
+    parser.add_argument("texts", nargs="*", default=[], metavar="TEXT", help="message bodies")
     parser.add_argument("--stdin", action="store_true", help="send one message per line of standard input")
-    parser.add_argument("--delay", type=float, metavar="SECONDS", help="before it may start")
+    parser.add_argument("--delay", type=float, metavar="SECONDS", help="delay before the messages are delivered")
     add_broker(parser)
     parser.set_defaults(run=run, refuse=parser.error)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Hand the messages over and print their ids."""
+    """Publish the messages and print their ids."""
     if options.stdin == bool(options.texts):
         options.refuse("give either TEXT or --stdin")
-    with open_app(options, hands_over=True) as app:
+    with open_app(options, enqueues=True) as app:
         if not options.app:
             app.queue(options.queue)
         if options.stdin:

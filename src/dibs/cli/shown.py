@@ -19,7 +19,9 @@ def read_span(text: str) -> float:
     """Read a time span that was typed, as seconds."""
     found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhd])", text)
     if not found:
-        raise argparse.ArgumentTypeError(f"{text!r} is no time span. Write a number and its unit: 30s, 15m, 2h, 7d.")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a time span. Write a number and its unit: 30s, 15m, 2h, 7d."
+        )
     seconds = float(found[1]) * _UNITS[found[2]]
     if seconds > _LONGEST_SPAN:
         raise argparse.ArgumentTypeError(f"{text!r} is over a hundred years.")

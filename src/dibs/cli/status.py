@@ -1,4 +1,4 @@
-"""`dibs status`: whether all is well, in a line; with `--check`, as an exit code for probes."""
+"""`dibs status`: print a one-line health summary."""
 
 from __future__ import annotations
 
@@ -21,19 +21,33 @@ UNATTENDED = 9
 #: Seconds that a probe waits for each thing it asks: its caller has a deadline of its own.
 _PATIENCE = 1.0
 
+_DESCRIPTION = """\
+Print "ok" or "not ok", the numbers of workers and jobs, and the queues that
+are paused or have no consumer. A paused queue is ok.
+
+The command checks the named queues, or else the app's queues, or else all
+queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
+It waits at most one second for each response of the broker, and then exits
+with 1.
+"""
+_EPILOG = """\
+JSON output (null means that the broker cannot count it):
+  broker, ok                     the location and the result
+  workers, queues                their numbers
+  ready, running, delayed, dead  numbers of jobs
+  paused, without_consumers      lists of queue names
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "status",
-        help="say in a line whether all is well",
-        description="Say whether the broker answers, how many workers there are, how much waits, and which queues "
-        "nobody consumes: those that are named, else the app's, else all that have unfinished jobs.",
+        "status", help="print a one-line health summary", description=_DESCRIPTION, epilog=_EPILOG
     )
-    parser.add_argument("names", nargs="*", type=read_queue, metavar="QUEUE", help="these queues only")
+    parser.add_argument("names", nargs="*", type=read_queue, metavar="QUEUE", help="only these queues")
     parser.add_argument(
         "--check", action="store_true",
-        help=f"exit with {UNATTENDED} where a queue has no worker, and with 1 where the broker does not answer soon",
+        help=f"exit with {UNATTENDED} if a queue has no worker, or if there are neither queues nor workers",
     )  # fmt: skip
     add_broker(parser)
     add_json(parser)

@@ -1,4 +1,4 @@
-"""`dibs top`: all of it on one screen, live."""
+"""`dibs top`: watch queues, workers and failures live."""
 
 from __future__ import annotations
 
@@ -13,18 +13,44 @@ _INTERVAL = 1.0
 #: Columns of a snapshot, where nobody says how wide it may be.
 _WIDTH = 100
 
+_DESCRIPTION = """\
+Watch queues, workers, running jobs and the latest failures live. You can pause
+a queue, cancel a job and replay a dead letter. Press ? for the keys and q to
+quit.
+
+In a pipe, or if TERM is "dumb" or not set, the command measures for 1.5
+seconds, prints one snapshot and exits. NO_COLOR turns colours off.
+"""
+_EPILOG = """\
+keys:
+  Tab, 1 2 3     switch between queues, workers and failures
+  Up, Down, j k  select a row; also PgUp, PgDn, Home and End
+  p              pause or resume the selected queue
+  c              cancel the selected job
+  r              replay the selected dead letter
+  y              confirm; any other key declines
+
+columns (rates cover about six seconds; a dash means unknown):
+  done, failed  runs per second
+  change        growth of the ready count per second
+  consumers     the queue's workers or, without any, the broker's count
+  slots         busy slots and all slots
+
+failures:
+  dead   the job is a dead letter
+  retry  the job will be retried
+  lost   the job's worker died, and the job will run again
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "top",
-        help="watch queues, workers and failures live",
-        description="Watch queues, workers with what they run, and the latest failures, live; pause, cancel and "
-        "replay with a key (? shows which). In a pipe, or on a dumb terminal, print one snapshot and end.",
+        "top", help="watch queues, workers and failures live", description=_DESCRIPTION, epilog=_EPILOG
     )
     parser.add_argument(
         "--interval", type=read_interval, default=_INTERVAL, metavar="SECONDS",
-        help=f"look every so many seconds ({_INTERVAL:g})",
+        help=f"refresh interval (default: {_INTERVAL:g})",
     )  # fmt: skip
     add_broker(parser)
     parser.set_defaults(run=run)

@@ -1,4 +1,4 @@
-"""`dibs worker`: run a worker until it is told to stop."""
+"""`dibs worker`: run a worker."""
 
 from __future__ import annotations
 
@@ -6,25 +6,44 @@ import argparse
 import os
 import sys
 
-_HELP = "run a worker"
 _DESCRIPTION = """\
-Run a worker: a supervisor and its executors.
+Run a worker: one supervisor process, and executor processes that run the jobs.
 
-SIGTERM or Ctrl-C: takes nothing new, lets running jobs finish for --grace seconds, then hands the rest back at no
-cost. A second signal hands them back at once.
+On SIGTERM or Ctrl-C, the worker takes no new jobs and gives running jobs
+--grace seconds to finish. It then requeues the rest, which costs them no
+attempt. A second signal requeues them at once.
+
+The exit code is 2 if the app cannot be imported, has no tasks or lacks a queue
+named with -q, or if the last executor cannot be replaced. With --reload, a
+worker that cannot load the app waits for a file to change.
+"""
+_EPILOG = """\
+JSON log (one object per line):
+  time, level, logger, message  in every line
+  job, task, queue, attempt     in events about a job
+  error                         the exception, cut to 200 characters
+  exception                     the traceback
+  command                       the command that shows the failed job
+
+examples:
+  dibs worker tasks:app
+  dibs worker shop/tasks.py --reload
+  dibs worker shop.tasks:app -q mail -p 2 -c 20
 """
 
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser(
-        "worker", help=_HELP, description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = commands.add_parser("worker", help="run a worker", description=_DESCRIPTION, epilog=_EPILOG)
     default = os.environ.get("DIBS_APP")
     parser.add_argument(
-        "app", nargs="?" if default else None, default=default, metavar="module:app", help="default: $DIBS_APP"
+        "app",
+        nargs="?" if default else None,
+        default=default,
+        metavar="module:app",
+        help="the app's module or file, found from the working directory; ':app' is optional (default: $DIBS_APP)",
     )
-    parser.add_argument("--url", help="the broker (default: the app's own)")
+    parser.add_argument("--url", help="broker URL (default: the app's URL)")
     parser.add_argument(
         "-q",
         "--queue",
@@ -32,27 +51,40 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         default=[],
         dest="queues",
         metavar="QUEUE",
-        help="only this queue; may be repeated",
+        help="only this queue; repeatable (default: all queues of the app)",
     )
     parser.add_argument(
-        "-c", "--slots", type=int, default=1, metavar="N", help="jobs that an executor runs at a time (1)"
+        "-c",
+        "--slots",
+        type=int,
+        default=1,
+        metavar="N",
+        help="concurrent jobs per executor, up to 1,000,000 (default: 1)",
     )
-    parser.add_argument("-p", "--processes", type=int, metavar="N", help="executors (one per CPU that may be used)")
-    parser.add_argument("--burst", action="store_true", help="end when nothing is ready")
-    parser.add_argument("--reload", action="store_true", help="start anew when a .py file below here changes")
     parser.add_argument(
-        "--grace", type=float, default=25.0, metavar="SECONDS", help="for running jobs, at the end (25)"
+        "-p", "--processes", type=int, metavar="N", help="executors, up to 10,000 (default: one per available CPU)"
+    )
+    parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
+    parser.add_argument(
+        "--reload", action="store_true", help="restart when a .py file under the working directory changes"
     )
     parser.add_argument(
-        "--max-memory", type=int, metavar="MB", help="replace an executor that has more in use after a job"
+        "--grace",
+        type=float,
+        default=25.0,
+        metavar="SECONDS",
+        help="time for running jobs to finish at shutdown (default: 25)",
     )
-    parser.add_argument("--max-jobs", type=int, metavar="N", help="replace an executor after so many jobs")
     parser.add_argument(
-        "--metrics", metavar="[HOST:]PORT", help="serve /metrics, /healthz and /readyz there (host: 127.0.0.1)"
+        "--max-memory", type=int, metavar="MB", help="replace an executor that uses more memory after a job"
     )
-    parser.add_argument("--log", choices=("text", "json"), default="text", help="how to write the log (text)")
+    parser.add_argument("--max-jobs", type=int, metavar="N", help="replace an executor after N jobs")
     parser.add_argument(
-        "-v", "--verbose", action="store_true", help="log each job that is done (the default at a terminal)"
+        "--metrics", metavar="[HOST:]PORT", help="serve /metrics, /healthz and /readyz (default host: 127.0.0.1)"
+    )
+    parser.add_argument("--log", choices=("text", "json"), default="text", help="log format (default: text)")
+    parser.add_argument(
+        "-v", "--verbose", action="store_true", help="log every successful job (the default at a terminal)"
     )
     parser.set_defaults(run=run)
 

@@ -1,4 +1,4 @@
-"""`dibs workers`: who is there, and what they do."""
+"""`dibs workers`: list running workers."""
 
 from __future__ import annotations
 
@@ -12,14 +12,30 @@ from dibs.cli.shown import age, megabytes
 if TYPE_CHECKING:
     from dibs.ledger.snapshot import Snapshot
 
+_DESCRIPTION = """\
+List the running workers with their queues, slots, memory and version. "done"
+and "failed" count runs since the worker started. The figures are up to a
+second old.
+"""
+_EPILOG = """\
+JSON output (an array; times are milliseconds since 1970):
+  worker, host, pid     "worker" is host:pid
+  version, app          the version of dibs, and module:app
+  started, at           the times of the start and of this report
+  queues, tasks, slots  "tasks" is null if the worker does not report them
+  ended                 runs by outcome: done, retry, dead, cancelled
+  memory_bytes          the supervisor's memory
+  is_ending             true while the worker shuts down
+  executors             pid, started, memory_bytes, finished, state, held and
+                        running of each
+  executors[].running   at most 100 jobs: id, task, queue, attempt, since and
+                        progress of each
+"""
+
 
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
-    parser = commands.add_parser(
-        "workers",
-        help="show the workers that are alive",
-        description="Show the workers that are alive, with what they said of themselves a second ago.",
-    )
+    parser = commands.add_parser("workers", help="list running workers", description=_DESCRIPTION, epilog=_EPILOG)
     add_broker(parser)
     add_json(parser)
     parser.set_defaults(run=run)
@@ -44,7 +60,7 @@ def run(options: argparse.Namespace) -> int:
 def _row(worker: Snapshot, now: float) -> dict[str, Any]:
     memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     return {
-        "worker": worker.worker + " (ending)" * worker.is_ending,
+        "worker": worker.worker + " (stopping)" * worker.is_ending,
         "queues": ", ".join(worker.queues),
         "slots": worker.slots,
         # What an executor holds ahead is about to run, not running.

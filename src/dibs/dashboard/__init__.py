@@ -1,12 +1,11 @@
-"""The dashboard: a page that shows at a glance whether all is well. Needs the extra `dibs[dashboard]`.
+"""The web dashboard. It needs the "dashboard" extra.
 
     from dibs.dashboard import dashboard
 
-    application = dashboard(app, token="…")     # an ASGI application, to be served or mounted in another one
+    application = dashboard(app, token="…")     # an ASGI application to serve or mount
 
-A page is HTML that reads without JavaScript; with it, it stays up to date by server-sent events. `source.py` asks the
-broker and its ledger, `pages/` are what is shown, `watch.py` looks for all viewers at once, `gate.py` and `access.py`
-say who may come in, `site.py` puts it together.
+Pages work without JavaScript. With it, server-sent events keep them up to date. `source.py` queries the app, `pages/`
+prepares each page, `watch.py` polls for all viewers, `gate.py` and `access.py` authenticate, and `site.py` routes.
 """
 
 from __future__ import annotations

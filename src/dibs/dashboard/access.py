@@ -37,14 +37,14 @@ class Access:
         if token is not None and user is not None:
             raise BadOption("Give either a token, or a user and a password.")
         if (user is None) != (password is None):
-            raise BadOption("A user and a password belong together: one of them is missing.")
+            raise BadOption("Give both a user and a password; one of them is missing.")
         if token is not None and len(token) < _LEAST_TOKEN:
             raise BadOption(f"The token has {len(token)} characters; it needs {_LEAST_TOKEN} or more.")
         if password is not None and len(password) < _LEAST_PASSWORD:
             raise BadOption(f"The password has {len(password)} characters; it needs {_LEAST_PASSWORD} or more.")
         secret = token if token is not None else password
         if secret is not None and not trimmed(secret):
-            raise BadOption("The token or password consists of blanks only.")
+            raise BadOption("The token or password contains only blanks.")
         self.user = user
         self._secret = secret
         login = f"{user or ''}\n{secret or ''}".encode("utf-8", "surrogatepass")
@@ -97,7 +97,7 @@ def refusal(headers: Mapping[str, str], visitor: str | None, token: str | None) 
     if not token:
         return "It carried no token."
     if not visitor or not _equal(token, visitor):
-        return "Its token is out of date: the page is older than your present visit, or cookies are off."
+        return "Its token is out of date: the page is from an earlier session, or cookies are disabled."
     return None
 
 

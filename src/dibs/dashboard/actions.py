@@ -31,7 +31,7 @@ class Form(NamedTuple):
         """
         values = self.fields.get(name) or [""]
         if not values[0]:
-            raise BadQuery(f"The form lacks its {name!r}.")
+            raise BadQuery(f"The form field {name!r} is missing.")
         return values[0]
 
     def letters(self) -> dict[str, frozenset[str]]:
@@ -51,7 +51,7 @@ class Form(NamedTuple):
         """
         value = self.one(name)
         if not value.isdecimal() or len(value) > _DIGITS:
-            raise BadQuery(f"The form has a {name!r} that is no number: {value!r:.40}.")
+            raise BadQuery(f"The form field {name!r} is not a number: {value!r:.40}.")
         return int(value)
 
     def filtered(self, now: int) -> Selection:
@@ -62,7 +62,7 @@ class Form(NamedTuple):
         """
         age = (self.fields.get("since") or [""])[0]
         if age and age not in AGES:  # else it would mean all of them
-            raise BadQuery(f"The form has an age that there is not: {age!r:.40}.")
+            raise BadQuery(f"The form has an invalid age: {age!r:.40}.")
         return Selection(
             task=(self.fields.get("task") or [""])[0] or None,
             reason=(self.fields.get("reason") or [""])[0] or None,
@@ -117,14 +117,14 @@ def _cancel(source: Source, form: Form) -> int:
 def _replay(source: Source, form: Form) -> int:
     letters = form.letters()
     if not letters:
-        raise BadQuery("No letter was ticked: tick those that are meant, and try again.")
+        raise BadQuery("No dead letter is selected. Select at least one and try again.")
     return sum(source.replay(queue, Selection(ids=ids)) for queue, ids in letters.items())
 
 
 def _drop(source: Source, form: Form) -> int:
     letters = form.letters()
     if not letters:
-        raise BadQuery("No letter was ticked: tick those that are meant, and try again.")
+        raise BadQuery("No dead letter is selected. Select at least one and try again.")
     return sum(source.drop(queue, Selection(ids=ids)) for queue, ids in letters.items())
 
 
@@ -147,7 +147,7 @@ def _asked_about(source: Source, form: Form) -> dict[str, Selection]:
     asked, count = form.number("asked"), form.number("count")
     found = _fitting(source, form, asked)
     if sum(map(len, found.values())) > count:
-        raise BadQuery("Nothing was done: meanwhile more dead letters fit than you were asked about. Look again.")
+        raise BadQuery("Nothing was done: more dead letters match now than you confirmed. Reload the list.")
     selection = form.filtered(asked)
     return {queue: msgspec.structs.replace(selection, ids=ids) for queue, ids in found.items()}
 
@@ -195,26 +195,24 @@ def _all_fitting(verb: str) -> Callable[[Source, Form], Question]:
 
 ACTIONS: Mapping[str, Action] = MappingProxyType(
     {
-        "pause": Action(_pause, "Paused: nothing of this queue is started until it is resumed."),
+        "pause": Action(_pause, "Paused. No job of this queue starts until you resume it."),
         "resume": Action(_resume, "Resumed."),
         "purge": Action(
             lambda source, form: source.purge(form.one("queue")),
             "{n} waiting jobs deleted.",
-            lambda _, form: Question(f"Delete every job that waits in queue {form.one('queue')}, for good?"),
-            "Delete them",
+            lambda _, form: Question(f"Delete all waiting jobs in queue {form.one('queue')} permanently?"),
+            "Delete jobs",
         ),
         "cancel": Action(
             _cancel,
-            "Cancelling was asked for; what was over before stays as it is.",
+            "Cancel requested. It has no effect if the job has already finished.",
             _ask_cancel,
-            "Cancel it",
+            "Cancel job",
         ),
-        "replay": Action(_replay, "{n} put back into their queues."),
-        "drop": Action(_drop, "{n} dropped.", _ticked("Drop"), "Drop them for good"),
-        "replay-all": Action(
-            _replay_all, "{n} put back into their queues.", _all_fitting("Put back"), "Put them back"
-        ),
-        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop them for good"),
+        "replay": Action(_replay, "{n} replayed."),
+        "drop": Action(_drop, "{n} dropped.", _ticked("Drop"), "Drop permanently"),
+        "replay-all": Action(_replay_all, "{n} replayed.", _all_fitting("Replay"), "Replay"),
+        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently"),
     }
 )
 

@@ -125,14 +125,14 @@ class Gate:
         """Return the answer to a request that may not come in; None: it may."""
         # A page of another site may have its own name point to this machine; its visitors' browsers then ask us.
         if self._is_local and not is_loopback(request.headers.get("host", "")):
-            return self._refuse(request, 403, "This dashboard answers to the name localhost alone.")
+            return self._refuse(request, 403, "This dashboard only accepts requests for localhost.")
         if inner.startswith(_OPEN):
             return None
         if self._access.admits(self._cookies.session(request), request.headers.get("authorization")):
             return None
         wants_page = request.method == "GET" and "text/html" in request.headers.get("accept", "")
         if not wants_page:
-            return self._refuse(request, 401, "Log in first: your session is over, or there was none.")
+            return self._refuse(request, 401, "Log in first: your session is missing or has expired.")
         where = inner + (f"?{request.url.query}" if request.url.query else "")
         root = request.scope.get("root_path", "").rstrip("/")
         return RedirectResponse(f"{root}/login?back={quote(where, safe='/')}", 303)

@@ -27,24 +27,24 @@ def dashboard(
     read_only: bool = False,
     hide_arguments: bool = False,
 ) -> Starlette:
-    """Return the dashboard of `app` as an ASGI application, to be served or mounted in another one.
+    """Return the dashboard of `app` as an ASGI application to serve or mount.
 
     Args:
-        app: whose queues are shown.
-        token: a secret of 16 characters or more that lets in; programs send it as `Authorization: Bearer …`.
-        user, password: let in, instead.
-        is_guarded: the application around it lets in only whom it trusts, so the dashboard asks for nothing.
-        read_only: nothing can be changed.
-        hide_arguments: jobs are shown without what they were called with and what they returned.
+        app: the app to show.
+        token: an access token of at least 16 characters. Programs send it as `Authorization: Bearer …`.
+        user, password: a login, instead of the token. The password needs at least 8 characters.
+        is_guarded: the surrounding application authenticates users, so the dashboard needs no login.
+        read_only: disable all actions.
+        hide_arguments: hide the arguments and results of jobs.
 
     Raises:
-        BadOption: it would be open to everybody, or a secret is too short.
+        BadOption: no authentication is configured, or a secret is too short.
     """
     access = Access(token=token, user=user, password=password)
     if not access.is_guarded and not is_guarded:
         raise BadOption(
-            "A dashboard that is mounted needs a token, or a user and a password; or is_guarded=True, where the "
-            "application around it lets in only whom it trusts."
+            "A mounted dashboard needs a token, or a user and a password. If the surrounding application "
+            "authenticates users, pass is_guarded=True."
         )
     return make_site(app, access, read_only=read_only, hide_arguments=hide_arguments).app
 

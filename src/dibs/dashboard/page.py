@@ -57,10 +57,10 @@ def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
     for name, typed in pairs:
         value = read_name(typed) if name in {"id", "queue", "task"} else trimmed(typed)
         if not value.isprintable():
-            raise BadQuery(f"The address has a control character in its {name!r:.40}.")
+            raise BadQuery(f"The URL parameter {name!r:.40} contains a control character.")
         if value:
             given[name] = value
     try:
         return msgspec.convert(given, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise BadQuery(f"This address asks for what there is not: {error}.") from None
+        raise BadQuery(f"Invalid URL parameter: {error}.") from None

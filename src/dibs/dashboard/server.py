@@ -47,7 +47,7 @@ class Server:
         is_local = is_loopback(f"[{host}]" if ":" in host else host)
         if not is_local and not access.is_guarded:
             raise BadOption(
-                f"{host} can be reached by others, so the dashboard needs to know whom to let in: --token FILE, or "
+                f"{host} is reachable from other machines, so the dashboard needs a login. Use --token FILE, or "
                 "--user NAME and --password FILE."
             )
         self._site = make_site(
@@ -101,4 +101,4 @@ def _listen(host: str, port: int) -> socket.socket:
         why = error.strerror or str(error)
         if "in use" in why:
             raise OSError(f"{host}:{port} is taken by another program. Choose another port with --bind.") from None
-        raise OSError(f"{host}:{port} can't be listened on: {why}.") from None
+        raise OSError(f"Cannot listen on {host}:{port}: {why}.") from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -42,7 +42,7 @@ _THREADS = 4
 _GUESTS = 32
 #: In an address, these say what was done; they are no part of what is looked at.
 _DID = ("did", "n")
-_ERRORS = {400: "That is not right", 403: "Not allowed", 404: "There is no such page", 405: "That is not right"}
+_ERRORS = {400: "Bad request", 403: "Not allowed", 404: "Page not found", 405: "Method not allowed"}
 
 
 class Site:
@@ -134,12 +134,12 @@ class Site:
 
     async def _act(self, request: Request) -> Response:
         if self._is_read_only:
-            raise HTTPException(403, "This dashboard is read-only: it was started with --read-only.")
+            raise HTTPException(403, "This dashboard is read-only.")
         form = await self._read_form(request)
         name, _, rest = form.one("do").partition(" ")
         action = ACTIONS.get(name)
         if action is None:
-            raise HTTPException(400, "There is no such button.")
+            raise HTTPException(400, "Unknown action.")
         if rest:  # the button says which queue, or which job
             form = Form({**form.fields, "queue" if name != "cancel" else "id": [rest]})
         if action.question is not None and "sure" not in form.fields:
@@ -177,14 +177,14 @@ class Site:
         async for chunk in request.stream():
             body += chunk
             if len(body) > _FORM_BYTES:
-                raise HTTPException(413, f"A form has {_FORM_BYTES} bytes at the most.")
+                raise HTTPException(413, f"The form is larger than {_FORM_BYTES} bytes.")
         try:
             fields = parse_qs(body.decode(), keep_blank_values=True, max_num_fields=_FORM_FIELDS)
         except ValueError:
-            raise HTTPException(400, "What was sent is no form.") from None
+            raise HTTPException(400, "The request is not a valid form.") from None
         why = refusal(request.headers, self._cookies.visitor_sent(request), fields.get("token", [""])[0])
         if why is not None:
-            raise HTTPException(403, f"This form was not accepted, and nothing was done. {why} Load the page anew.")
+            raise HTTPException(403, f"This form was not accepted, and nothing was done. {why} Reload the page.")
         return Form(fields)
 
     # Logging in
@@ -197,14 +197,14 @@ class Site:
         user, secret = ((form.fields.get(name) or [""])[0] for name in ("user", "secret"))
         guest = request.client.host if request.client else ""
         if guest in self._guests or len(self._guests) >= _GUESTS:
-            raise HTTPException(429, "Somebody else tries to log in. Wait a second.")
+            raise HTTPException(429, "Too many login attempts. Try again in a second.")
         if not self._access.knows(user, secret):
             self._guests.add(guest)
             try:
                 await asyncio.sleep(1.0)  # a guess a second from each address: who guesses keeps nobody else out
             finally:
                 self._guests.remove(guest)
-            return self._login_page(request, "That is not right.", 403)
+            return self._login_page(request, "Login failed. Check your credentials.", 403)
         response = RedirectResponse(f"{_root(request)}{_back(form)}", 303)
         self._cookies.set_session(request, response, self._access.issue())
         return response
@@ -244,18 +244,15 @@ class Site:
 
     async def _on_fault(self, request: Request, error: Exception) -> Response:
         del error  # whoever runs the application logs it
-        return self._error(request, 500, "The dashboard has a fault; its log says which.")
+        return self._error(request, 500, "Internal error. See the dashboard's log.")
 
     def _error(self, request: Request, status: int, text: str, headers: Mapping[str, str] | None = None) -> Response:
-        title = _ERRORS.get(status, "That did not work")
+        title = _ERRORS.get(status, "Request failed")
         html = self._renderer.message("error.html", _root(request), status=status, title=title, text=text)
         return HTMLResponse(html, status, headers)
 
     async def _in_thread(self, call: Callable[[], Any]) -> Any:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
-
-
-Handler = Callable[[Request], Awaitable[Response]]
 
 
 def _root(request: Request) -> str:

@@ -117,7 +117,7 @@ class Source:
         read, total = self._reading
         if self._is_caught_up or read >= total:
             return f"The broker has not answered for {seconds:.0f} seconds."
-        return f"The ledger is read for the first time: {read / total:.0%} of {total:,} records."
+        return f"Reading the ledger for the first time: {read / total:.0%} of {total:,} records."
 
     def board(self) -> Board:
         """Return how the queues are, or were a moment ago.

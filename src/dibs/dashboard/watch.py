@@ -161,7 +161,7 @@ class Watch:
             return {}, str(error)
         except Exception:  # noqa: BLE001 -- a fault of ours: this view stands still, the others go on, and the log has it
             _log.exception("page could not be rendered page=%s", view.path)
-            return {}, "This page could not be made; the dashboard's log says why."
+            return {}, "This page could not be rendered. See the dashboard's log."
 
 
 def encode(news: News | None) -> bytes:

@@ -19,11 +19,15 @@ def of_queues(queues: Sequence[QueueInfo]) -> list[Family]:
 
     return [
         gauge("ready", "Messages that wait for a free slot.", lambda info: info.ready),
-        gauge("running", "Messages in workers' hands.", lambda info: info.running),
-        gauge("delayed", "Messages that are not due yet.", lambda info: info.delayed),
-        gauge("dead", "Messages that were set aside.", lambda info: info.dead),
-        gauge("consumers", "Consumers that are connected.", lambda info: info.consumers),
-        gauge("paused", "1 while nothing of it is started.", lambda info: int(info.is_paused)),
+        gauge(
+            "running",
+            "Messages that workers hold and have not acknowledged. Not on RabbitMQ.",
+            lambda info: info.running,
+        ),
+        gauge("delayed", "Messages that are not due yet. Not on RabbitMQ.", lambda info: info.delayed),
+        gauge("dead", "Dead letters.", lambda info: info.dead),
+        gauge("consumers", "Connected consumers.", lambda info: info.consumers),
+        gauge("paused", "1 while the queue is paused.", lambda info: int(info.is_paused)),
     ]
 
 
@@ -45,7 +49,7 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
         Family(
             "dibs_worker_info",
             "gauge",
-            "1; who the worker is.",
+            "Always 1. The labels identify the worker.",
             [
                 Sample(
                     {"worker": one.worker, "host": one.host, "version": one.version, "app": one.app},
@@ -55,12 +59,12 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
             ],
         ),
         *([] if is_own else [_ended(snapshots)]),
-        gauge("dibs_worker_start_time_seconds", "When it was started, since 1970.", lambda one: one.started / 1000),
-        gauge("dibs_worker_ending", "1 while it takes nothing new on.", lambda one: int(one.is_ending)),
+        gauge("dibs_worker_start_time_seconds", "Unix time of the worker's start.", lambda one: one.started / 1000),
+        gauge("dibs_worker_ending", "1 while the worker shuts down.", lambda one: int(one.is_ending)),
         gauge("dibs_worker_memory_bytes", "Resident memory of the supervisor.", lambda one: one.memory_bytes),
-        gauge("dibs_slots", "How many jobs it can run at a time.", lambda one: one.slots),
-        gauge("dibs_jobs_running", "How many it runs.", _running),
-        gauge("dibs_executors", "Its executors.", lambda one: len(one.executors)),
+        gauge("dibs_slots", "Jobs that the worker can run concurrently.", lambda one: one.slots),
+        gauge("dibs_jobs_running", "Jobs that the worker is running.", _running),
+        gauge("dibs_executors", "Executor processes of the worker.", lambda one: len(one.executors)),
         Family(
             "dibs_executor_memory_bytes",
             "gauge",
@@ -79,7 +83,7 @@ def _ended(snapshots: Sequence[Snapshot]) -> Family:
     return Family(
         "dibs_worker_jobs_total",
         "counter",
-        "Runs that ended in a worker since it was started, by what came of them.",
+        "Finished runs since the worker started, by outcome. Only on the dashboard.",
         [
             Sample({"worker": one.worker, "outcome": outcome}, count)
             for one in snapshots

@@ -109,7 +109,7 @@ class Tally:
             Family(
                 "dibs_jobs_total",
                 "counter",
-                "Runs that ended, and jobs that were set aside or cancelled without one, by what came of them.",
+                "Finished runs by outcome, including jobs that died or were cancelled without a run.",
                 [
                     Sample({"queue": queue, "task": _label(task), "outcome": _NAMES[kind]}, one.count)
                     for (queue, task, kind), one in series
@@ -118,13 +118,13 @@ class Tally:
             Family(
                 "dibs_job_duration_seconds",
                 "histogram",
-                "How long runs took.",
+                "Duration of runs.",
                 [sample for labels, (duration, _) in spreads for sample in duration.samples(labels)],
             ),
             Family(
                 "dibs_job_wait_seconds",
                 "histogram",
-                "From when a job was handed over, or due, until its first run began.",
+                "Time from a job's enqueue or due time to the start of its first run.",
                 [sample for labels, (_, wait) in spreads for sample in wait.samples(labels)],
             ),
         ]

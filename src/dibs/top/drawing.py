@@ -23,24 +23,24 @@ _LATEST = 10
 _MARGIN = 2
 
 _HELP = """\
-Tab, 1 2 3     go to the next pane, or to one of them
-↑ ↓ j k        choose a row; PgUp, PgDn, Home and End too
-p              pause or resume the queue that is chosen
-c              cancel the job that is chosen, among those that run
-r              replay the dead letter that is chosen: it runs again
-y, n           answer; any other key is a no
+Tab, 1 2 3     switch panes
+↑ ↓ j k        select a row; also PgUp, PgDn, Home and End
+p              pause or resume the selected queue
+c              cancel the selected job
+r              replay the selected dead letter
+y, n           confirm or decline; any other key declines
 q              quit
 ?              this help
 
-change is how many more jobs are ready than before, per second; done and
-failed are outcomes per second, over the last seconds. Numbers in red want
-to be looked at: dead letters, and jobs that nobody consumes."""
+"change" is the growth of the ready count per second. "done" and "failed"
+are runs per second, averaged over a few seconds. Red numbers need
+attention: dead letters, and ready jobs without a consumer."""
 
 _QUESTIONS = {
     "pause": "Pause queue {}?",
     "resume": "Resume queue {}?",
     "cancel": "Cancel {}?",
-    "replay": "Run {} again?",
+    "replay": "Replay {}?",
 }
 _CANCEL_WARNING = "Other jobs of its executor may be restarted."
 _KEYS: dict[Pane, str] = {"queues": "p pause/resume", "workers": "c cancel", "failures": "r replay"}
@@ -89,12 +89,12 @@ def _summary(view: View) -> Line:
     if view.trouble:
         return (
             (
-                "no answer" if look is None else f"no answer; shown is what was seen at {wording.clock(look.at)}",
+                "no answer" if look is None else f"no answer; showing data from {wording.clock(look.at)}",
                 "bad",
             ),
         )
     if look is None:
-        return (("asking the broker …", "dim"),)
+        return (("connecting …", "dim"),)
     ready = sum(info.ready for info in look.queues)
     dead = sum(info.dead for info in look.queues)
     slots = sum(worker.slots for worker in look.workers)
@@ -118,7 +118,7 @@ def _notice(view: View, width: int) -> list[Line]:
     waiting = sorted((info for info in view.look.queues if info.ready), key=lambda info: -info.ready)
     paused = [info for info in waiting if info.is_paused]
     lonely = [info for info in waiting if not info.consumers and not info.is_paused]
-    return wrong + _named("nobody consumes", lonely, "bad") + _named("paused", paused, "warn")
+    return wrong + _named("no consumer", lonely, "bad") + _named("paused", paused, "warn")
 
 
 def _named(what: str, queues: Sequence[QueueInfo], style: str) -> list[Line]:
@@ -135,7 +135,7 @@ def _foot(view: View) -> Line:
         return ((" any key: back", "dim"),)
     if state.said:
         return ((f" {state.said}", "title"),)
-    return ((f" {_KEYS[state.pane]}   ↑↓ choose   Tab pane   ? help   q quit", "dim"),)
+    return ((f" {_KEYS[state.pane]}   ↑↓ select   Tab pane   ? help   q quit", "dim"),)
 
 
 def question(deed: Deed) -> str:

@@ -99,10 +99,10 @@ def look(broker: Broker, names: Collection[str], now: Callable[[], int]) -> Look
         failures = [_failed(failure) for failure in broker.ledger.failures(limit=_FAILURES)]
         minutes = broker.ledger.minutes(now() - _BACK)
     except LedgerUnavailable as error:
-        has_ledger, note = False, f"No workers and failures to be seen: {error}"
+        has_ledger, note = False, f"Workers and failures are unavailable: {error}"
     wanted = known_queues(broker, names).union(*(worker.queues for worker in workers))
     if not wanted and not broker.capabilities.lists_queues and not note:
-        note = "This broker can't list its queues, and nobody has used one: name the app that has them (--app)."
+        note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
     queues = attended(broker.queues(wanted), workers)
     return Look(
         at=now(),

@@ -130,4 +130,4 @@ def carry_out(broker: Broker, deed: Deed) -> str:
             return f"cancel {deed.name}: {broker.cancel([deed.target])[deed.target]}"
         case "replay":
             count = broker.replay(deed.queue, Selection(ids=frozenset({deed.target})))
-            return f"replayed {deed.name}" if count else f"{deed.name} is not among the dead any more"
+            return f"replayed {deed.name}" if count else f"{deed.name} is no longer a dead letter"

@@ -69,7 +69,7 @@ def rows(pane: Pane, view: View) -> list[Row]:
 
 def _none(what: str, *, is_known: bool) -> str:
     """Return what is shown instead of rows: who can't be asked does not say that there are none."""
-    return f"no {what}" if is_known else f"{what} can't be seen"
+    return f"no {what}" if is_known else f"{what} are unavailable"
 
 
 def _breadth(view: View, width: int) -> int:
@@ -77,7 +77,7 @@ def _breadth(view: View, width: int) -> int:
     if view.look is None:
         return width
     queues = [width_of(one_line(info.name)) + 7 * info.is_paused for info in view.look.queues]
-    workers = [width_of(f"{one_line(worker.worker)}  {_names(worker)}") + 7 for worker in view.look.workers]
+    workers = [width_of(f"{one_line(worker.worker)}  {_names(worker)}") + 9 for worker in view.look.workers]
     needed = max(queues, default=0) + _QUEUE_NUMBERS, max(workers, default=0) + _WORKER_NUMBERS
     return min(width, max(_NARROWEST, *needed))
 
@@ -117,11 +117,11 @@ def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int
 def _why(info: QueueInfo, workers: Sequence[Snapshot]) -> str:
     """Return why jobs wait in a queue, where that can be told."""
     if info.is_paused:
-        return " · paused: nothing of it is started until it is resumed"
+        return " · paused: no job starts until it is resumed"
     if not info.ready:
         return ""
     if not info.consumers:
-        return " · jobs wait, and nobody consumes it"
+        return " · jobs are waiting, but it has no consumer"
     serving = [worker for worker in workers if info.name in worker.queues]
     is_full = bool(serving) and all(busy(worker) == worker.slots for worker in serving)
     return " · jobs wait for a slot: all of its workers are busy" * is_full
@@ -162,7 +162,7 @@ def _worker(worker: Snapshot, view: View, room: int, slots: int) -> Row:
     name, queues = one_line(worker.worker), _names(worker)
     failed = pace.failed if pace else None
     line = (
-        *_filled(((name, "title"), (" ending" * worker.is_ending, "warn"), (f"  {queues}", "dim")), room),
+        *_filled(((name, "title"), (" stopping" * worker.is_ending, "warn"), (f"  {queues}", "dim")), room),
         (right(f"{taken}/{worker.slots}", slots), "good" if taken else "dim"),
         (right(wording.per_second(pace.done if pace else None), 8), ""),
         (right(wording.per_second(failed), 9), "bad" if failed else "dim"),
@@ -171,7 +171,7 @@ def _worker(worker: Snapshot, view: View, room: int, slots: int) -> Row:
     )
     counts = ", ".join(f"{wording.number(count)} {one_line(kind)}" for kind, count in worker.ended.items() if count)
     says = [f"worker {name}", f"dibs {one_line(worker.version)}", f"queues {queues}"]
-    says += [counts] * bool(counts) + ["takes nothing new on"] * worker.is_ending
+    says += [counts] * bool(counts) + ["takes no new jobs"] * worker.is_ending
     return Row(f"worker {worker.worker}", line, " · ".join(says))
 
 

@@ -12,9 +12,9 @@ from dibs.top.view import PANES, Cursor, Deed, Pane, State
 #: By how many rows a key moves the cursor; pages are counted by the caller.
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1}
 _VERBS: dict[str, tuple[Pane, str]] = {
-    "p": ("queues", "Choose a queue to be paused or resumed (1, ↑↓)."),
-    "c": ("workers", "Choose a job that runs to be cancelled (2, ↑↓)."),
-    "r": ("failures", "Choose a dead letter to be replayed (3, ↑↓); what is to be retried runs again by itself."),
+    "p": ("queues", "Select a queue to pause or resume (1, ↑↓)."),
+    "c": ("workers", "Select a running job to cancel (2, ↑↓)."),
+    "r": ("failures", "Select a dead letter to replay (3, ↑↓). Retries run automatically."),
 }
 
 
@@ -29,7 +29,7 @@ def press(state: State, key: str, rows: Mapping[Pane, Sequence[Row]], page: int)
     """
     if state.question is not None:
         deed = state.question if key == "y" else None
-        return replace(state, question=None, said="" if deed else "left alone"), deed
+        return replace(state, question=None, said="" if deed else "nothing changed"), deed
     if state.is_help:
         return replace(state, is_help=False), None
     state = replace(state, said="")

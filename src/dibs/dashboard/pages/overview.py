@@ -70,8 +70,8 @@ def _throughput(hour: Hour) -> Chart:
     return bars(
         hour.starts,
         series,
-        summary=f"Runs that ended by the minute over the last hour: {number(totals.done)} done, "
-        f"{number(totals.retried)} to be tried again, {number(totals.dead)} dead, "
+        summary=f"Finished runs per minute over the last hour: {number(totals.done)} done, "
+        f"{number(totals.retried)} retried, {number(totals.dead)} dead, "
         f"{number(totals.cancelled)} cancelled; at most {number(max(hour.ended()))} a minute.",
         say=say,
     )
@@ -83,10 +83,10 @@ def _waiting(hour: Hour) -> Chart:
     return lines(
         hour.starts,
         [Series("wait", "mean", mean), Series("longest", "longest", longest)],
-        summary=f"Waiting time by the minute over the last hour: {duration(totals.wait)} in the mean, "
-        f"{duration(totals.longest)} at the longest.",
+        summary=f"Waiting time per minute over the last hour: {duration(totals.wait)} on average, "
+        f"{duration(totals.longest)} at most.",
         say=[
-            "nothing began" if one is None else f"{duration(one)} in the mean, longest {duration(most)}"
+            "no job started" if one is None else f"{duration(one)} on average, longest {duration(most)}"
             for one, most in zip(mean, longest, strict=True)
         ],
     )
@@ -98,9 +98,9 @@ def _depth(hour: Hour) -> Chart:
     return lines(
         hour.starts,
         [Series("depth", "waiting", depths)],
-        summary=f"Jobs that waited, over the last hour, where somebody counted: "
-        f"{number(known[-1] if known else None)} now, {number(max(known, default=None))} at the most.",
-        say=["not counted" if depth is None else f"{number(depth)} waited" for depth in depths],
+        summary=f"Waiting jobs over the last hour: "
+        f"{number(known[-1] if known else None)} now, {number(max(known, default=None))} at most.",
+        say=["not counted" if depth is None else f"{number(depth)} waiting" for depth in depths],
     )
 
 
@@ -113,9 +113,9 @@ def _rows(board: Board, hour: Hour) -> list[Shown]:
             {
                 "queue": queue,
                 "totals": totals,
-                "ended": spark(ended, "done", summary=f"{number(sum(ended))} ended in the last hour"),
-                "waits": spark(waits, "wait", summary=f"{duration(totals.wait)} waited in the mean"),
-                "depths": spark(depths, "depth", summary=f"{number(queue.ready)} wait now"),
+                "ended": spark(ended, "done", summary=f"{number(sum(ended))} finished in the last hour"),
+                "waits": spark(waits, "wait", summary=f"{duration(totals.wait)} average wait"),
+                "depths": spark(depths, "depth", summary=f"{number(queue.ready)} waiting now"),
             }
         )
     return rows

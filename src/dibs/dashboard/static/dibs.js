@@ -19,7 +19,7 @@
   function show(state) {
     button.dataset.state = state;
     button.setAttribute("aria-pressed", String(!isPaused));
-    button.setAttribute("aria-label", isPaused ? "Updates are paused. Go on" : "The page is live. Pause updates");
+    button.setAttribute("aria-label", isPaused ? "Updates are paused. Resume updates" : "The page is live. Pause updates");
     if (word.textContent !== words[state]) word.textContent = words[state];
   }
 
@@ -49,7 +49,7 @@
       // The browser gives up for good on an answer that is no stream (a session that is over, a full house).
       disconnect();
       show("lost");
-      say("The dashboard can’t be reached. This page goes on when it can.");
+      say("The dashboard can’t be reached. Reconnecting…");
       timer = setTimeout(connect, wait);
       wait = Math.min(wait * 2, LONGEST_WAIT);
       const answer = await fetch(find.form.action, { redirect: "manual" }).catch(() => null);
