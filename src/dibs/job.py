@@ -16,6 +16,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker
 from dibs.client import unserved
+from dibs.client.watch import LAG, Watcher
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
@@ -37,8 +38,8 @@ from dibs.text import habits
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-#: For so many seconds after a job was handed over its record may be late, and how often is asked for it again.
-_LATE, _PAUSE = 2.0, 0.05
+#: Seconds between two reads of a record that is late.
+_PAUSE = 0.05
 #: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
 _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 
@@ -113,6 +114,18 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
                 raise self._unknown()
             time.sleep(_PAUSE)
         return found
+
+    def watch(self) -> Watcher:
+        """Yield a `JobInfo` at once and after each change of status or progress, with `for` or `async for`.
+
+        The last one is done, dead or cancelled, and has all fields of `info()`. The others are as in a list of jobs.
+        One thread polls for all watchers of an app, at least once a second, so a shorter state may be skipped.
+
+        Raises:
+            UnknownJob: the job does not exist, or it was removed: purged, moved, or finished with `keep=0`.
+            BrokerError: see `status`.
+        """
+        return Watcher(self._source, self.id, self._unknown)
 
     def result(self, timeout: float | None = None) -> R_co:
         """Wait until it is over, and return what its task returned, decoded to the task's annotation.
@@ -252,7 +265,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
     @property
     def _is_fresh(self) -> bool:
         """Whether this process handed it over just now, so that its record may be on its way still."""
-        return self._is_ours and self._handed_over is not None and time.monotonic() <= self._handed_over[1] + _LATE
+        return self._is_ours and self._handed_over is not None and time.monotonic() <= self._handed_over[1] + LAG
 
     def _look(self) -> Ending | None:
         """Return how it ended, without waiting for it."""

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.ledger import history, tables
+from dibs.ledger import history, schema
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
 from dibs.model.message import Delivery, Message
@@ -32,7 +32,7 @@ _NAMES = {
 def connection() -> Iterator[sqlite3.Connection]:
     """A file's tables, in memory."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as made:
-        tables.create(made)
+        schema.create(made)
         yield made
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import select
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,7 @@ from dibs.brokers.sqlite import (
 )
 from dibs.brokers.sqlite import consumer as consumers
 from dibs.errors import ReceiptLost
-from dibs.ledger import forgetting, tables
+from dibs.ledger import forgetting, tables, tags
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn, Run
@@ -41,10 +42,8 @@ def broker(tmp_path: Path) -> Iterator[SqliteBroker]:
     world.close()
 
 
-#: What `tables` asks for jobs by, all of it.
-_WANTED = dict.fromkeys(("statuses", "low", "high", "task", "reason", "since", "now", "before", "first", "few"), 1)
-#: What `depths` counts by.
-_COUNTED = dict.fromkeys(("queue", "priority", "seq", "limit"), 1)
+#: A value for every named parameter.
+_NAMED = defaultdict(lambda: 1)
 
 
 @pytest.mark.parametrize(
@@ -61,12 +60,12 @@ _COUNTED = dict.fromkeys(("queue", "priority", "seq", "limit"), 1)
         (liveness._GIVE_BACK, (1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (
             dead._WINDOW,
-            ("a", "t", "r", 9, 1, 1, 9, 1),
+            _NAMED,
             "INDEX dibs_dead (state=? AND queue=? AND ended>? AND ended<?",
         ),
-        (dead._CAUSES, ("a", "t", "r", 9, 1, 1, 9, 1), "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
+        (dead._CAUSES, _NAMED, "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
         (dead._KEEP_RUN, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (dead._NAMED, ("a", "t", "r", 9, 1, 1, "[]"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (dead._NAMED, _NAMED, "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (dead._REPLAY, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
@@ -78,18 +77,23 @@ _COUNTED = dict.fromkeys(("queue", "priority", "seq", "limit"), 1)
         (cancels._HELD, (1, 1), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (waiting._THERE, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (ledger._RUNNERS, (1, "[]"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (tables._PLACE, ("a", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (tables._BY_ID, ("a", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (tables._ENDINGS, ("[]", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (tables._RUNS, ("a",), "INDEX dibs_runs_of (job=?)"),
-        (tables._NOTES, ("[]",), "dibs_notes USING PRIMARY KEY (job=?)"),
-        (tables._INFO, {"seq": 1, "is_whole": 1}, "INTEGER PRIMARY KEY (rowid=?)"),
-        (tables._FITTING, _WANTED, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
-        (tables._PLACES[0], _WANTED, "COVERING INDEX dibs_ready (state=? AND queue>? AND queue<?)"),
-        (tables._PLACES[1], _WANTED, "COVERING INDEX dibs_delayed (state=? AND queue>? AND queue<?)"),
-        (tables._PLACES[2], _WANTED, "COVERING INDEX dibs_running (state=?)"),
-        (tables._PLACES[3], _WANTED, "COVERING INDEX dibs_dead (state=? AND queue>? AND queue<?)"),
-        (tables._PLACES[4], _WANTED, "COVERING INDEX dibs_over (state=?)"),
-        (tables._PLACES[5], _WANTED, "COVERING INDEX dibs_over (state=?)"),
+        (tables._BY_SEQ, ("[]",), "dibs_notes USING PRIMARY KEY (job=?)"),
+        (tables._BY_SEQ, ("[]",), "INTEGER PRIMARY KEY (rowid=?)"),
+        (tables._BY_IDS, ("[]", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (tables._FITTING_TAGGED, _NAMED, "INDEX dibs_tags_of (job=?)"),
+        (tags._EXACT, _NAMED, "COVERING INDEX dibs_tags_by_text (name=? AND text=? AND rowid<?)"),
+        (tags._NEWEST_PREFIX, _NAMED, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
+        (tags._REMOVE_ORPHANS, ("[]",), "INDEX dibs_tags_of (job=?)"),
+        (tables._FITTING, _NAMED, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
+        (tables._PLACES[0], _NAMED, "COVERING INDEX dibs_ready (state=? AND queue>? AND queue<?)"),
+        (tables._PLACES[1], _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue>? AND queue<?)"),
+        (tables._PLACES[2], _NAMED, "COVERING INDEX dibs_running (state=?)"),
+        (tables._PLACES[3], _NAMED, "COVERING INDEX dibs_dead (state=? AND queue>? AND queue<?)"),
+        (tables._PLACES[4], _NAMED, "COVERING INDEX dibs_over (state=?)"),
+        (tables._PLACES[5], _NAMED, "COVERING INDEX dibs_over (state=?)"),
         (forgetting._FORGETTABLE, (1, 1), "INDEX dibs_over (state=? AND <expr><?)"),
         (forgetting._HAS_FORGETTABLE, (1,), "INDEX dibs_over (state=? AND <expr><?)"),
         (forgetting._FORGET, ("[]",), "INTEGER PRIMARY KEY (rowid=?)"),
@@ -97,9 +101,9 @@ _COUNTED = dict.fromkeys(("queue", "priority", "seq", "limit"), 1)
         (forgetting._FORGET_NOTES, ("[]",), "dibs_notes USING PRIMARY KEY (job=?)"),
         (forgetting._FORGET_BODIES, ("[]",), "dibs_bodies USING INDEX sqlite_autoindex_dibs_bodies_1 (job=?)"),
         (commits._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (depths._NEXT_PRIORITY, _COUNTED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
-        (depths._COUNT_SLICE, _COUNTED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
-        (depths._COUNT_DELAYED, _COUNTED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
+        (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
+        (depths._COUNT_DELAYED, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
         (counts._READY, (), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
         (counts._DELAYED, (), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),

@@ -24,7 +24,7 @@ from dibs.brokers.sqlite import SqliteBroker, commits, files, heirs
 from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.message import Message, now_ms
 from tests.waiting import job, receive, until
 from tests.worlds_sqlite import Process, SqliteWorld

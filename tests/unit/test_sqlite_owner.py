@@ -21,11 +21,11 @@ _WAIT = """
 import os
 import dibs.brokers.sqlite
 from dibs.brokers import connect
-from dibs.ledger import tables
+from dibs.ledger import schema
 from dibs.outcome import Done
 from tests.conformance.asking import a_run
 from tests.waiting import job, receive
-list(tables.statements())  # loads what nobody may not be allowed to read
+list(schema.statements())  # loads what nobody may not be allowed to read
 if os.getuid() == 0: os.setuid({nobody})
 broker = connect({url!r})
 broker.send([job("a")])

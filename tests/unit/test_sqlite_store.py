@@ -21,7 +21,7 @@ import pytest
 from dibs.brokers.sqlite import files, filesystem
 from dibs.brokers.sqlite.errors import translate
 from dibs.errors import BadURL, BrokerBusy, StoreGone, StoreUnusable
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.outcome import Done
 from tests.waiting import job, receive
 from tests.worlds_sqlite import Process, SqliteWorld

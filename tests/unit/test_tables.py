@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dibs.errors import BadOption
-from dibs.ledger import forgetting, tables
+from dibs.ledger import forgetting, schema, tables
 from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page
 
 _NOW = 1_000_000
@@ -25,7 +25,7 @@ VALUES (?, ?, ?, ?, 4, ?, 1, 0, 0, ?, 1000, 0, ?, ?, ?, x'')
 def connection() -> Iterator[sqlite3.Connection]:
     """The tables, in memory."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as made:
-        tables.create(made)
+        schema.create(made)
         yield made
 
 

@@ -1,6 +1,5 @@
-"""The ledger: the record of jobs, that tells what became of each one.
+"""The ledger: the record of what happened to each job.
 
-`life.py` has what it says of a job, `snapshot.py` what a worker says of itself, `statistics.py` what happened of
-late, `ledger.py` what every broker's ledger can be asked. `schema.sql` and `tables.py` are the form that SQLite files
-have: the embedded broker's own, and the index that a reader keeps of RabbitMQ's streams.
+`life.py`, `snapshot.py` and `statistics.py` have its values, and `ledger.py` its protocol. The other modules work on
+the tables of `schema.py`, which the SQLite broker and the local index of RabbitMQ's ledger both use.
 """

@@ -6,6 +6,8 @@ import json
 import sqlite3
 from collections.abc import Collection
 
+from dibs.ledger import tags
+
 # Served by dibs_over.
 _FORGETTABLE = """
 SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT ?
@@ -14,7 +16,7 @@ _HAS_FORGETTABLE = "SELECT 1 FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4
 # Served by the primary keys and dibs_runs_of.
 _FORGET = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
 _HAS_LIVES = "SELECT EXISTS (SELECT 1 FROM dibs_runs) OR EXISTS (SELECT 1 FROM dibs_notes)"
-_HAS_BODIES = "SELECT EXISTS (SELECT 1 FROM dibs_bodies)"
+_IN_USE = "SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags)"
 _FORGET_RUNS = "DELETE FROM dibs_runs WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_NOTES = "DELETE FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
@@ -37,7 +39,10 @@ def prune(connection: sqlite3.Connection, now: int, limit: int) -> int:
 def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
     """Forget all that there is beside the rows of these jobs, which are gone."""
     forget_lives(connection, ids)
-    if connection.execute(_HAS_BODIES).fetchone() == (1,):
+    has_bodies, has_tags = connection.execute(_IN_USE).fetchone()
+    if has_tags:
+        tags.remove(connection, ids)
+    if has_bodies:
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
 
 

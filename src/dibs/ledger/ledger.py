@@ -37,6 +37,10 @@ class Ledger(Protocol):
         """Return all that is known of a job; None: nobody knows it, or it is over and forgotten."""
         ...
 
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these, in one read: as `job` does if they have ended, else as in a list."""
+        ...
+
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the jobs that are meant, newest first. Takes a bounded time however many there are.
 

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Literal
+import datetime as dt
+from typing import Any, Literal
 
 import msgspec
 
+from dibs.errors import BadOption
+from dibs.model import raised
+from dibs.model.message import to_datetime
+from dibs.model.selection import TagFilter
 from dibs.outcome import Run
 
 #: Where a job is in its life.
 Status = Literal["delayed", "ready", "running", "done", "dead", "cancelled"]
 #: All of them, in the order of a job's life.
 STATUSES: tuple[Status, ...] = ("delayed", "ready", "running", "done", "dead", "cancelled")
+ENDED: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
-#: What whoever asks for the result of a private job is told.
+#: Stored in place of a private job's result.
 PRIVATE_NOTE = "The job is private: neither its arguments nor its result are kept."
 
 #: Of a job that is done no longer body is kept, in bytes: a day's jobs lie there. RabbitMQ's ledger has none from the
@@ -23,14 +29,14 @@ BODY_BYTES = 16 * 1024
 
 def body_note(size: int) -> str:
     """Return what whoever looks for a body of so many bytes is told."""
-    return f"The body has {size} bytes; the ledger keeps those of up to {BODY_BYTES}."
+    return f"The body has {size} bytes; the ledger keeps at most {BODY_BYTES}."
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a job says it is."""
+    """The progress that a job has reported."""
 
     done: float
-    #: None: it does not know how much there is.
+    #: None if the total is unknown.
     total: float | None = None
     note: str = ""
 
@@ -47,22 +53,40 @@ class Note(msgspec.Struct, frozen=True):
 
 
 class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """One run of a job that is over. Times are ms since 1970."""
+    """One finished run of a job. Integer times are ms since 1970."""
 
     attempt: int
     started: int | None
     ended: int | None
     #: `host:pid` of the worker.
     worker: str | None
-    #: "done", "retry", "dead" or "cancelled"; "lost": its worker died with it; "interrupted": its worker
-    #: stopped, or its executor died with several jobs.
+    #: "done", "retry", "dead" or "cancelled". "lost" if the worker died. "interrupted" if the worker stopped, or if
+    #: the executor died while it ran several jobs.
     outcome: str
-    #: Text with traceback, where it failed.
+    #: The error with its traceback, if the run failed.
     error: str | None = None
+
+    @property
+    def started_at(self) -> dt.datetime | None:
+        """`started` as an aware datetime."""
+        return to_datetime(self.started)
+
+    @property
+    def ended_at(self) -> dt.datetime | None:
+        """`ended` as an aware datetime."""
+        return to_datetime(self.ended)
+
+    @property
+    def error_class(self) -> str | None:
+        """The full path of the exception's class, such as `shop.errors.OutOfStock`. None without an exception."""
+        return raised.error_class(self.error)
 
 
 class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """What is known of a job. Times are ms since 1970."""
+    """The ledger's record of a job. Integer times are ms since 1970.
+
+    In a list of jobs, `body`, `headers`, `result`, `note`, `cancel_asked`, `runs` and `log` are empty.
+    """
 
     id: str
     #: None for a plain message.
@@ -71,41 +95,72 @@ class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
     queue: str
     status: Status
     priority: int
-    #: Which run the present or the next one is; of one that is over, the last.
+    #: The number of the current or next run, from 1. For a job that has ended, that of the last run.
     attempt: int
     crashes: int = 0
-    #: When it was handed over; None where a stranger did not say.
+    #: None if another program sent the message without a time.
     enqueued: int | None = None
-    #: Not before this time.
+    #: The job does not start before this time.
     due: int | None = None
     expires: int | None = None
-    #: When its present or last run began.
+    #: The start of the current or last run.
     started: int | None = None
-    #: When it was over.
+    #: When the job became done, dead or cancelled.
     ended: int | None = None
-    #: Of the present or the last run.
+    #: `host:pid` of the worker of the current or last run.
     worker: str | None = None
-    #: Why it is dead: one of `Reason`.
+    #: Why the job is dead, such as "failed", "crashed" or "expired".
     reason: str | None = None
-    #: What its last failure said.
+    #: The last error, with its traceback.
     error: str | None = None
     progress: Progress | None = None
     is_private: bool = False
-
-    # What a list of jobs leaves out:
-
-    #: The arguments as they came; None: private, or not kept.
+    #: Empty for a private job.
+    tags: dict[str, str] = {}
+    #: The arguments as JSON, or the body of a plain message. None if private or not kept.
     body: bytes | None = None
-    #: As JSON; None: there is none.
+    #: Empty for a private job and for a plain message. RabbitMQ's ledger keeps up to 16 KiB of them.
+    headers: dict[str, Any] = {}
+    #: The result as JSON, if there is one.
     result: bytes | None = None
-    #: Why the result, or the body, is not kept.
+    #: Why the result or the body is not kept.
     note: str | None = None
-    #: When somebody asked for it to be cancelled, which is yet to be done.
+    #: When a cancellation was requested that is still pending.
     cancel_asked: int | None = None
-    #: Runs that are over, oldest first, including those before a replay.
+    #: Finished runs, oldest first, including those before a replay.
     runs: list[RunInfo] = []
-    #: The lines that it logged last.
+    #: The last lines that the job logged.
     log: list[str] = []
+
+    @property
+    def enqueued_at(self) -> dt.datetime | None:
+        """`enqueued` as an aware datetime."""
+        return to_datetime(self.enqueued)
+
+    @property
+    def due_at(self) -> dt.datetime | None:
+        """`due` as an aware datetime."""
+        return to_datetime(self.due)
+
+    @property
+    def expires_at(self) -> dt.datetime | None:
+        """`expires` as an aware datetime."""
+        return to_datetime(self.expires)
+
+    @property
+    def started_at(self) -> dt.datetime | None:
+        """`started` as an aware datetime."""
+        return to_datetime(self.started)
+
+    @property
+    def ended_at(self) -> dt.datetime | None:
+        """`ended` as an aware datetime."""
+        return to_datetime(self.ended)
+
+    @property
+    def error_class(self) -> str | None:
+        """The full path of the exception's class, such as `shop.errors.OutOfStock`. None without an exception."""
+        return raised.error_class(self.error)
 
 
 class Ending(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,6 +184,8 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     #: Handed over, begun or ended at this time or later.
     since: int | None = None
+    tags: tuple[TagFilter, ...] = ()
+    ids: frozenset[str] | None = None
 
 
 class Backlog(msgspec.Struct, frozen=True):
@@ -141,12 +198,20 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Some jobs, newest first, without what a list leaves out."""
+    """One page of a list of jobs."""
 
+    #: Newest first.
     jobs: list[JobInfo]
-    #: Where to go on; None: that was all.
+    #: Pass this as `after=` for the next page, which may be empty. None at the end of the list.
     next: str | None
-    #: Looking took too long and was ended before the page was full.
+    #: The search timed out before the page was full.
     is_cut: bool = False
-    #: Why it is not known which jobs run; those that do are told as ready then. None: it is known.
+    #: Why the workers could not be asked (RabbitMQ). Running jobs are then listed as ready.
     no_workers: str | None = None
+
+
+def read_cursor(after: object) -> int:
+    """Return the position in a page's `next`, or raise `BadOption`."""
+    if isinstance(after, str) and after.isascii() and after.isdecimal() and len(after) < 20 and int(after) < 2**63:
+        return int(after)
+    raise BadOption(f"after={after!r:.40}: invalid cursor. Pass `next` of the previous page unchanged.")

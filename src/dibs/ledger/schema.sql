@@ -1,9 +1,8 @@
--- All tables of dibs, version 3: the queues and the ledger are one. They may stand in a file of the user's own, so
--- their names begin with dibs_. The index that a reader keeps of RabbitMQ's ledger has the same ones.
+-- The tables of the queues and the ledger. They may share a file with the user's own, so their names begin with dibs_.
+-- The local index of RabbitMQ's ledger has the same tables. This file is frozen: see ADDITIONS in schema.py.
 
 -- One row: which form of this schema the file has. Every write transaction compares it.
 CREATE TABLE dibs_meta (version INTEGER NOT NULL) STRICT;
-INSERT INTO dibs_meta (version) VALUES (3);
 
 -- Every queue that was ever named, so that an empty one is listed too.
 CREATE TABLE dibs_queues (

@@ -1,8 +1,6 @@
-"""The ledger's tables, made and asked, on any connection to a file that has them.
+"""Reads jobs from the ledger's tables, in the SQLite broker's file or in the local index of RabbitMQ's ledger.
 
-The embedded broker's own file has them, and so has the index that a reader keeps of RabbitMQ's streams: both are
-asked the same questions. Begins and ends no transaction; knows nothing of stores, receipts and workers. Reading never
-fails for what stands in a row, whichever program wrote it.
+Begins and ends no transaction. No content of a row makes a read fail, whichever program wrote it.
 """
 
 from __future__ import annotations
@@ -11,19 +9,32 @@ import json
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
+from itertools import islice, starmap
 from typing import Any
 
 import msgspec
 
-from dibs.errors import BadOption
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Progress, RunInfo, Status
+from dibs.ledger import tags
+from dibs.ledger.life import (
+    ENDED,
+    Backlog,
+    Ending,
+    JobInfo,
+    JobSelection,
+    Page,
+    Progress,
+    RunInfo,
+    Status,
+    read_cursor,
+)
+from dibs.ledger.schema import select_list
+from dibs.model.headers import read_tags, user_headers
+from dibs.model.message import now_ms
 
-#: The form of schema.sql.
-SCHEMA_VERSION = 3
 #: States, by the numbers that they are stored as. One that is delayed until a time that has come is told as ready.
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
-_DELAYED, _RUNNING, _DEAD = 1, 2, 3
+_DELAYED, _DEAD = 1, 3
 #: The last millisecond whose year has four digits.
 LAST_MS = 253_402_300_799_999
 #: Behind all places in the line.
@@ -32,23 +43,56 @@ _END = 2**63 - 1
 _LAST_CHARACTER = "\U0010ffff"
 #: So many of the states that are asked for are looked at one by one; of more, enough are among the newest of all.
 _FEW = 20_000
+#: So many candidates of a search by tag are checked with one statement.
+_CHECKED_AT_ONCE = 100
 
 #: The body of a job, for a query of dibs_jobs: its own, or the one that stands apart.
 BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
 
-# Served by the index of the ids.
-_PLACE = "SELECT seq FROM dibs_jobs WHERE id = ? AND +queue BETWEEN ? AND ?"
-# Served by the primary key.
-_INFO = f"""
-SELECT id, state, due, task, queue, priority, attempt, crashes, enqueued, expires, started, ended, worker, reason,
-       ifnull(death_error, error), private, iif(:is_whole, note, NULL), iif(:is_whole, result, NULL),
-       iif(:is_whole, {BODY}, NULL)
-FROM dibs_jobs WHERE seq = :seq
+#: The headers that may be shown and searched.
+HEADERS = "iif(private, NULL, headers)"
+
+
+class _Summary(msgspec.Struct, gc=False):
+    """The columns of a job that a list shows."""
+
+    seq: int
+    id: str
+    state: int
+    task: str | None
+    queue: str
+    priority: int
+    attempt: int
+    crashes: int
+    enqueued: int | None
+    due: int | None
+    expires: int | None
+    started: int | None
+    ended: int | None
+    worker: str | None
+    reason: str | None
+    error: str | None
+    private: int
+    headers: str | None
+    progress: str | None
+
+
+_SUMMARIES = f"""
+SELECT {select_list(_Summary.__struct_fields__, error="ifnull(death_error, error)", headers=HEADERS)}
+FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
 """  # noqa: S608 -- of constants
+# Served by the primary key.
+_BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
+# Served by the index of the ids.
+_BY_ID = _SUMMARIES + "WHERE id = ? AND +queue BETWEEN ? AND ?"
+_BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND +queue BETWEEN ? AND ?"  # noqa: S608
+_DETAILS = f"SELECT note, result, {BODY}, {HEADERS}, log FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id = ?"  # noqa: S608
+_PLACES_OF_IDS = """
+SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
+"""
 # Served by dibs_runs_of, and by the primary keys.
 _RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs WHERE job = ? ORDER BY rowid"
 _CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
-_NOTES = "SELECT job, progress, log FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
 _FITS = """
 (:statuses IS NULL OR (1 << iif(state = 1 AND due <= :now, 0, state)) & :statuses)
 AND queue BETWEEN :low AND :high
@@ -59,13 +103,21 @@ AND (:since IS NULL OR max(ifnull(enqueued, 0), ifnull(started, 0), ifnull(ended
 # In the order of the primary key. Besides those that fit it yields about one in a thousand, so that its reader comes
 # to look at the clock: a prime, as the places that are left may follow a pattern.
 _FITTING = f"""
-SELECT seq, {_FITS} AS fits
-FROM dibs_jobs WHERE seq < :before AND seq >= :first AND (fits OR seq % 1021 = 0) ORDER BY seq DESC
+SELECT seq, iif({_FITS}, seq, NULL) AS found
+FROM dibs_jobs WHERE seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
 """  # noqa: S608 -- of constants
 # The same of one task alone, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
 _FITTING_OF_TASK = f"""
-SELECT seq, {_FITS} AS fits
-FROM dibs_jobs WHERE task = :task AND seq < :before AND seq >= :first AND (fits OR seq % 1021 = 0) ORDER BY seq DESC
+SELECT seq, iif({_FITS}, seq, NULL) AS found
+FROM dibs_jobs
+WHERE task = :task AND seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
+"""  # noqa: S608
+# Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
+# so that the next page may be searched by another of its tags.
+_FITTING_TAGGED = f"""
+SELECT (SELECT min(number) FROM dibs_tags WHERE job = tag.job), seq, iif({_FITS}, {HEADERS}, NULL)
+FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
+WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
 """  # noqa: S608
 # Each is served by its state's own index alone. The plus signs keep SQLite from taking the primary key instead.
 _PLACES = (
@@ -96,25 +148,6 @@ _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
 
 
-def create(connection: sqlite3.Connection) -> None:
-    """Make all tables, where there are none."""
-    for statement in statements():
-        connection.execute(statement)
-
-
-def statements() -> Iterator[str]:
-    """Yield the statements that make the tables."""
-    from importlib import resources  # noqa: PLC0415 -- it takes long to import, and files are rarely made
-
-    statement = ""
-    text = resources.files("dibs.ledger").joinpath("schema.sql").read_text("utf-8")
-    for line in text.splitlines(keepends=True):
-        statement += line
-        if sqlite3.complete_statement(statement):
-            yield statement
-            statement = ""
-
-
 def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
     """Return all that is known of a job; None: nobody knows it.
 
@@ -123,26 +156,16 @@ def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo
         id: the job's.
         prefix: the namespace with its dot, or "".
     """
-    place = connection.execute(_PLACE, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
-    values = None if place is None else _read(connection, place[0], is_whole=True)
-    if values is None:
-        return None
-    found = _to_info(values, _notes(connection, [id]), now=_now_ms(), prefix=prefix, is_whole=True)
-    runs = [_to_run(row, is_private=found.is_private) for row in connection.execute(_RUNS, (id,))]
-    if values[1] >= _DEAD and found.started is not None:
-        runs.append(
-            RunInfo(
-                attempt=found.attempt,
-                started=found.started,
-                ended=found.ended,
-                worker=found.worker,
-                outcome=found.status,
-                error=found.error if values[1] == _DEAD else None,
-            )
-        )
-    runs.sort(key=lambda run: run.started or 0)  # RabbitMQ's index stores them in any order
-    asked = connection.execute(_CANCEL_ASKED, (id,)).fetchone() if values[1] == _RUNNING else None
-    return msgspec.structs.replace(found, runs=runs, cancel_asked=asked and read_time(asked[0]))
+    row = connection.execute(_BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
+    return None if row is None else _with_details(connection, _to_info(_Summary(*row), now=now_ms(), prefix=prefix))
+
+
+def find(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = "") -> list[JobInfo]:
+    """Return the known jobs among these. See `Ledger.find`."""
+    now = now_ms()
+    rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
+    found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
+    return [_with_details(connection, info) if info.status in ENDED else info for info in found]
 
 
 def jobs(
@@ -159,7 +182,7 @@ def jobs(
     """Return a page of the jobs that are meant, newest first: those that were put into the line last.
 
     Where few jobs are in the states that are asked for, those alone are looked at; else all of them, or all of the
-    task, from the newest on, until the page is full or the budget spent.
+    task or tag, from the newest on, until the page is full or the budget spent.
 
     Args:
         connection: to a file that has the tables.
@@ -172,7 +195,7 @@ def jobs(
         has_tasks: the file has an index of the tasks, named dibs_index_tasks.
     """
     deadline = time.monotonic() + budget
-    now = _now_ms() if now is None else now
+    now = now_ms() if now is None else now
     wanted = {
         "statuses": None if selection.statuses is None else sum(1 << _STATUSES.index(s) for s in selection.statuses),
         "low": prefix + (selection.queue or ""),
@@ -181,25 +204,24 @@ def jobs(
         "reason": selection.reason,
         "since": selection.since,
         "now": now,
-        "before": _END if after is None else _to_place(after),
+        "before": _END if after is None else read_cursor(after),
         "first": -_END,
     }
     if selection.queue is not None and connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
         return Page([], None)  # else a slip in its name would cost a look at all jobs
     found: list[int] = []
-    seq, is_cut = 0, False
-    for seq, fits in _candidates(connection, wanted, selection, has_tasks=has_tasks):
-        if fits:
+    position, is_cut = 0, False
+    for position, seq in _candidates(connection, wanted, selection, has_tasks=has_tasks):  # noqa: B007 -- the cursor
+        if seq is not None:
             found.append(seq)
             if len(found) == limit:
                 break
         elif time.monotonic() > deadline:
             is_cut = True
             break
-    rows = [row for place in found if (row := _read(connection, place, is_whole=False)) is not None]
-    notes = _notes(connection, [row[0] for row in rows])
-    infos = [_to_info(row, notes, now=now, prefix=prefix, is_whole=False) for row in rows]
-    return Page(infos, str(seq) if is_cut or len(found) == limit else None, is_cut)
+    rows = {row.seq: row for row in starmap(_Summary, connection.execute(_BY_SEQ, (json.dumps(found),)))}
+    infos = [_to_info(rows[seq], now=now, prefix=prefix) for seq in found if seq in rows]
+    return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
 
 
 def queues(connection: sqlite3.Connection, *, prefix: str = "") -> frozenset[str]:
@@ -239,14 +261,17 @@ def endings(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str
     """Return how those of these jobs ended that are over. `prefix`: the namespace with its dot, or ""."""
     bounds = prefix, prefix + _LAST_CHARACTER
     rows = connection.execute(_ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
-    return {row[0]: _to_ending(row) for row in rows}
+    return {job_id: _to_ending(values) for job_id, *values in rows}
 
 
 def _candidates(
     connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, *, has_tasks: bool
-) -> Iterator[tuple[int, int]]:
-    """Yield places, the last one first, each with whether it fits: some that don't are among them."""
-    few = None if selection.statuses is None else _places(connection, wanted, selection.statuses)
+) -> Iterator[tuple[int, int | None]]:
+    """Yield positions for the cursor, downwards, each with the `seq` of its job if that is selected."""
+    if selection.tags:
+        yield from _tagged(connection, wanted, selection)
+        return
+    few = _places(connection, wanted, selection, _FEW)
     if few is None:
         is_of_task = has_tasks and selection.task is not None
         yield from connection.execute(_FITTING_OF_TASK if is_of_task else _FITTING, wanted)
@@ -254,69 +279,96 @@ def _candidates(
     for count, seq in enumerate(few):
         row = connection.execute(_FITTING, {**wanted, "before": seq + 1, "first": seq}).fetchone()
         if row is not None or count % 256 == 0:
-            yield row or (seq, 0)
+            yield row or (seq, None)
 
 
-def _places(connection: sqlite3.Connection, wanted: dict[str, Any], statuses: Iterable[Status]) -> list[int] | None:
-    """Return all places of jobs in these states, the last one first; None: there are more than a few."""
-    states = {_STATUSES.index(status) for status in statuses}
+def _tagged(
+    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection
+) -> Iterator[tuple[int, int | None]]:
+    """Yield candidates from the smallest set: the jobs with one of the tags, or those in the selected states."""
+    counts = {tag: tags.count(connection, tag, _FEW) for tag in selection.tags}
+    rarest = min(counts, key=counts.__getitem__)
+    few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
+    numbers = tags.search(connection, rarest, wanted["before"], few)
+    while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
+        for position, seq, headers in connection.execute(_FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}):
+            yield position, seq if headers and tags.match(selection.tags, headers) else None
+
+
+def _places(
+    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, most: int
+) -> list[int] | None:
+    """Return each `seq` of the selected ids or states, downwards. None if the states have more than `most` jobs."""
+    if selection.ids is not None:
+        named = json.dumps(list(selection.ids))
+        return [seq for (seq,) in connection.execute(_PLACES_OF_IDS, (named, wanted["before"]))]
+    if selection.statuses is None:
+        return None
+    states = {_STATUSES.index(status) for status in selection.statuses}
     if 0 in states:
         states.add(_DELAYED)  # their time may have come
     places: list[int] = []
     for state in states:
-        room = {**wanted, "few": _FEW + 1 - len(places)}
+        room = {**wanted, "few": most + 1 - len(places)}
         places += [seq for (seq,) in connection.execute(_PLACES[state], room)]
-        if len(places) > _FEW:
+        if len(places) > most:
             return None
     return sorted(places, reverse=True)
 
 
-def _read(connection: sqlite3.Connection, seq: int, *, is_whole: bool) -> tuple[Any, ...] | None:
-    row: tuple[Any, ...] | None = connection.execute(_INFO, {"seq": seq, "is_whole": is_whole}).fetchone()
-    return row
-
-
-def _notes(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, tuple[Progress | None, list[str]]]:
-    """Return progress and log of those of these jobs that said something."""
-    rows = connection.execute(_NOTES, (json.dumps(list(ids)),)) if ids else ()
-    return {job_id: (_decode(_PROGRESS, progress), _decode(_LOG, log) or []) for job_id, progress, log in rows}
-
-
-def _to_info(
-    values: tuple[Any, ...],
-    notes: dict[str, tuple[Progress | None, list[str]]],
-    *,
-    now: int,
-    prefix: str,
-    is_whole: bool,
-) -> JobInfo:
-    """Return what a row of `_INFO` and the job's notes say."""
-    job_id, state, due, task, queue, priority, attempt, crashes, enqueued, expires = values[:10]
-    started, ended, worker, reason, error, private, note, result, body = values[10:]
-    is_due = state == _DELAYED and (due is None or due <= now)
-    progress, log = notes.get(job_id, (None, []))
+def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
+    is_due = row.state == _DELAYED and (row.due is None or row.due <= now)
     return JobInfo(
-        id=job_id,
-        task=task,
-        queue=queue.removeprefix(prefix),
-        status="ready" if is_due else _STATUSES[state] if 0 <= state < len(_STATUSES) else "cancelled",
-        priority=priority,
-        attempt=max(1, attempt),
-        crashes=max(0, crashes),
-        enqueued=read_time(enqueued),
-        due=read_time(due),
-        expires=read_time(expires),
-        started=read_time(started),
-        ended=read_time(ended),
-        worker=worker,
-        reason=reason,
-        error=None if private else error,
-        progress=progress,
-        is_private=bool(private),
-        body=None if private or (note is not None and not body) else body,
-        result=None if private else result,
+        id=row.id,
+        task=row.task,
+        queue=row.queue.removeprefix(prefix),
+        status="ready" if is_due else _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled",
+        priority=row.priority,
+        attempt=max(1, row.attempt),
+        crashes=max(0, row.crashes),
+        enqueued=read_time(row.enqueued),
+        due=read_time(row.due),
+        expires=read_time(row.expires),
+        started=read_time(row.started),
+        ended=read_time(row.ended),
+        worker=row.worker,
+        reason=row.reason,
+        error=None if row.private else row.error,
+        progress=_decode(_PROGRESS, row.progress),
+        is_private=bool(row.private),
+        tags=read_tags(tags.read_headers(row.headers)),
+    )
+
+
+def _with_details(connection: sqlite3.Connection, info: JobInfo) -> JobInfo:
+    """Add the fields that a list leaves out."""
+    details = connection.execute(_DETAILS, (info.id,)).fetchone()
+    if details is None:  # RabbitMQ's index is read without a transaction
+        return info
+    note, result, body, headers, log = details
+    runs = [_to_run(row, is_private=info.is_private) for row in connection.execute(_RUNS, (info.id,))]
+    if info.status in ENDED and info.started is not None:
+        runs.append(
+            RunInfo(
+                attempt=info.attempt,
+                started=info.started,
+                ended=info.ended,
+                worker=info.worker,
+                outcome=info.status,
+                error=info.error if info.status == "dead" else None,
+            )
+        )
+    runs.sort(key=lambda run: run.started or 0)  # RabbitMQ's index stores them in any order
+    asked = connection.execute(_CANCEL_ASKED, (info.id,)).fetchone() if info.status == "running" else None
+    return msgspec.structs.replace(
+        info,
+        body=None if info.is_private or (note is not None and not body) else body,
+        headers={} if info.task is None else user_headers(tags.read_headers(headers)),
+        result=None if info.is_private else result,
         note=note,
-        log=log if is_whole else [],
+        cancel_asked=asked and read_time(asked[0]),
+        runs=runs,
+        log=_decode(_LOG, log) or [],
     )
 
 
@@ -332,8 +384,8 @@ def _to_run(values: tuple[Any, ...], *, is_private: bool) -> RunInfo:
     )
 
 
-def _to_ending(values: tuple[Any, ...]) -> Ending:
-    _, state, private, result, note, reason, error = values
+def _to_ending(values: list[Any]) -> Ending:
+    state, private, result, note, reason, error = values
     if state == _DEAD:
         return Ending(status="dead", reason=reason, error=None if private else error)
     if state == _STATUSES.index("done"):
@@ -351,17 +403,3 @@ def _decode(decoder: msgspec.json.Decoder[Any], text: str | None) -> Any:
 def read_time(ms: int | None) -> int | None:
     """Return a time as it is stored, moved to the nearest one that a calendar has."""
     return ms if ms is None or 0 <= ms <= LAST_MS else max(0, min(ms, LAST_MS))
-
-
-def _to_place(after: str) -> int:
-    try:
-        place = int(after)
-    except ValueError:
-        place = _END + 1
-    if abs(place) > _END:
-        raise BadOption(f"after={after!r:.40}: give `next` of a page of jobs, as it is.")
-    return place
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

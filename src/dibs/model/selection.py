@@ -1,35 +1,73 @@
-"""Which dead letters are meant: one value for listing, replaying and dropping, on every broker."""
+"""Filters as values, the same on every broker: a condition on a tag, and a selection of dead letters."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
 import msgspec
 
+from dibs.model.message import Message
 from dibs.outcome import DeadLetter
 
 
-class Selection(msgspec.Struct, frozen=True, kw_only=True):
-    """Those dead letters that fit all that is given; without anything, all of them."""
+class TagFilter(msgspec.Struct, frozen=True):
+    """Matches a tag with exactly this text, or with this prefix."""
 
-    #: Job ids.
+    name: str
+    text: str
+    is_prefix: bool = False
+
+    @classmethod
+    def parse(cls, name: str, pattern: str) -> TagFilter:
+        r"""Read a pattern: a final `*` makes it a prefix, and a final `\*` is a literal asterisk."""
+        if pattern.endswith("\\*"):
+            return cls(name, pattern[:-2] + "*")
+        return cls(name, pattern.removesuffix("*"), is_prefix=pattern.endswith("*"))
+
+    def matches(self, tags: Mapping[str, str]) -> bool:
+        """Tell whether one of these tags meets the condition."""
+        text = tags.get(self.name)
+        return text is not None and (text.startswith(self.text) if self.is_prefix else text == self.text)
+
+
+def exact_pattern(text: str) -> str:
+    """Return the pattern that matches only this text."""
+    return text[:-1] + "\\*" if text.endswith("*") else text
+
+
+def match_all(filters: Iterable[TagFilter], tags: Mapping[str, str]) -> bool:
+    """Tell whether these tags meet every condition."""
+    return all(each.matches(tags) for each in filters)
+
+
+def visible_tags(message: Message) -> dict[str, str]:
+    """Return the tags that are shown and searched. A private job has none."""
+    return message.tags if message.headers and not message.is_private else {}
+
+
+class Selection(msgspec.Struct, frozen=True, kw_only=True):
+    """The dead letters that match every given field. Without fields, all of them."""
+
     ids: frozenset[str] | None = None
     task: str | None = None
-    #: One of `Reason`, or what another client wrote there; empty: it wrote nothing.
+    #: One of `Reason`, or another client's text. "" matches letters without a reason.
     reason: str | None = None
-    #: Set aside before this time, in ms since 1970. A letter that does not say when it died fits no time.
+    #: In ms since 1970, exclusive. A letter without a time of death matches no time.
     died_before: int | None = None
-    #: Set aside at this time or later.
+    #: In ms since 1970, inclusive.
     died_since: int | None = None
+    tags: tuple[TagFilter, ...] = ()
 
     def fits(self, letter: DeadLetter) -> bool:
-        """Tell whether this letter is meant."""
+        """Tell whether this letter is selected."""
         return (
             (self.ids is None or letter.message.id in self.ids)
             and (self.task is None or letter.message.task == self.task)
             and (self.reason is None or letter.reason == self.reason)
             and (self.died_before is None or (letter.died is not None and letter.died < self.died_before))
             and (self.died_since is None or (letter.died is not None and letter.died >= self.died_since))
+            and (not self.tags or match_all(self.tags, letter.tags))
         )
 
 
-#: All of them.
 EVERY = Selection()

@@ -8,6 +8,7 @@ import msgspec
 
 from dibs.ledger.life import (
     BODY_BYTES,
+    ENDED,
     PRIVATE_NOTE,
     Ending,
     JobInfo,
@@ -18,7 +19,9 @@ from dibs.ledger.life import (
     body_note,
 )
 from dibs.ledger.statistics import PastRun
+from dibs.model.headers import user_headers
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.selection import visible_tags
 from dibs.outcome import Cancelled, Dead, DeadLetter, Done, Outcome, Released, RetryIn, Run
 
 
@@ -52,7 +55,7 @@ class Entry:
     @property
     def is_over(self) -> bool:
         """Whether it is done, dead or cancelled."""
-        return self.status in {"done", "dead", "cancelled"}
+        return self.status in ENDED
 
     @property
     def is_forgettable(self) -> bool:
@@ -160,12 +163,14 @@ class Entry:
             error=None if message.is_private else self._error or message.error,
             progress=self._progress,
             is_private=message.is_private,
+            tags=visible_tags(message),
         )
         if not is_whole:
             return shown
         return msgspec.structs.replace(
             shown,
             body=self.body,
+            headers={} if message.is_private or message.task is None else user_headers(message.headers),
             result=self._result,
             note=self._note,
             cancel_asked=self.cancel_asked,

@@ -10,9 +10,10 @@ import msgspec
 
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, read_cursor
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
+from dibs.model.selection import match_all, visible_tags
 
 _WAITING = {"ready", "delayed"}
 
@@ -38,13 +39,19 @@ class MemoryLedger:
             entry = store.find(id)
             return None if entry is None else entry.info(is_whole=True)
 
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these. See `Ledger.find`."""
+        with self._store.open() as store:
+            return {one: entry.info(is_whole=entry.is_over) for one in ids if (entry := store.find(one)) is not None}
+
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of jobs, newest first. See `Ledger.jobs`."""
         with self._store.open() as store:
             fitting = [entry for entry in store.every() if _fits(entry, selection)]
             fitting.sort(key=lambda entry: -entry.number)
             if after is not None:
-                fitting = [entry for entry in fitting if entry.number < _number(after)]
+                before = read_cursor(after)
+                fitting = [entry for entry in fitting if entry.number < before]
             shown = fitting[:limit]
             return Page(
                 jobs=[entry.info(is_whole=False) for entry in shown],
@@ -150,9 +157,6 @@ def _fits(entry: Entry, selection: JobSelection) -> bool:
         and (selection.task is None or message.task == selection.task)
         and (selection.reason is None or (entry.dead is not None and entry.dead.reason == selection.reason))
         and (selection.since is None or entry.is_newer(selection.since))
+        and (selection.ids is None or message.id in selection.ids)
+        and match_all(selection.tags, visible_tags(message))
     )
-
-
-def _number(after: str) -> int:
-    """Read a page's `next`; one that nobody gave means the beginning is over."""
-    return int(after) if after.isdecimal() else 0

@@ -23,9 +23,9 @@ from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
 from dibs.ledger import tables
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.facts import Facts
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter
@@ -314,7 +314,7 @@ class SqliteBroker:
     def _to_handover(self, messages: Sequence[Message]) -> Handover:
         size = sum([256 + len(message.body) for message in messages])
         if (new := rows.to_new(messages, self._prefix)) is not None:
-            return Handover(messages, {shared[0] for shared, _ in new}, size, new=new)
+            return Handover(messages, {queue for (queue, *_), _ in new}, size, new=new)
         for message in messages:
             if len(message.body) > _BODY_BYTES:
                 raise MessageTooLarge(
@@ -322,10 +322,4 @@ class SqliteBroker:
                     "Nothing of the call was stored. Keep large data elsewhere and send its place."
                 )
         queues = {self._prefix + message.queue for message in messages}
-        others = [self._to_row(message) for message in messages]
-        return Handover(messages, queues, size, others=others, bodies=rows.bodies(messages))
-
-    def _to_row(self, message: Message) -> rows.Row:
-        due = message.due
-        state = rows.DELAYED if due is not None and due > now_ms() else rows.READY
-        return rows.to_row(message, self._prefix + message.queue, state=state, due=due)
+        return Handover(messages, queues, size, others=[rows.to_row(message, self._prefix) for message in messages])

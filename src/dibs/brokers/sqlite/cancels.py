@@ -29,7 +29,7 @@ _ASKED = "SELECT job FROM dibs_cancels"
 # Each is served by the index of the ids: there are few requests. The plus signs keep SQLite from the states' indexes.
 _CANCEL = """
 UPDATE dibs_jobs SET state = 5, started = NULL, ended = ?1, worker = NULL,
-       properties = nullif(rtrim(properties), '{}'),
+       headers = iif(private, NULL, headers), properties = nullif(rtrim(properties), '{}'),
        note = iif(private, ?2, NULL), error = iif(private, NULL, error), body = iif(private, x'', body)
 WHERE id IN (SELECT job FROM dibs_cancels) AND +state IN (0, 1) AND keep > 0 RETURNING id
 """

@@ -9,18 +9,41 @@ from __future__ import annotations
 import math
 import sqlite3
 from collections.abc import Sequence
-from itertools import groupby
-from operator import itemgetter
+from itertools import groupby, starmap
+from operator import attrgetter
 from typing import Any, NamedTuple, assert_never
 
 import msgspec
 
 from dibs.brokers.sqlite import cancels, rows
-from dibs.ledger import forgetting, history, tables
+from dibs.ledger import forgetting, history
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, Note, body_note
+from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.ledger.tally import Tally
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
+
+
+class _Claimed(rows.MessageRow):
+    """The columns of a delivery."""
+
+    seq: int
+    returns: int
+
+
+class _Finished(msgspec.Struct, gc=False):
+    """The parameters of `_FINISH`."""
+
+    started: int | None
+    ended: int
+    worker: str
+    note: str | None
+    result: bytes | None
+    seq: int
+    receipt: int
+
+
+_all_but_seq = attrgetter(*(name for name in _Finished.__struct_fields__ if name != "seq"))
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, a look into each per queue.
 _PEEK = """
@@ -33,9 +56,7 @@ _PROMOTE = """
 UPDATE dibs_jobs SET state = 0 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
 """
-# What a delivery is made of.
-_COLUMNS = f"""id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private, task,
-    content_type, headers, properties, error, {tables.BODY}, seq, returns"""
+_COLUMNS = rows.columns(_Claimed)
 # Served by dibs_ready, in its order. Looks once more whether the queue is paused: no look before the transaction can
 # tell.
 _READY = f"""
@@ -45,14 +66,14 @@ ORDER BY priority DESC, seq LIMIT ?2
 """  # noqa: S608 -- of constants
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
-#: Both in one, with which a single job is had sooner, and a hundred later. Nothing is taken where the schema is not
-#: version 3, or a job is due that may go first. Newer SQLite would turn an EXISTS for the version into a join,
+#: Both in one, with which a single job is had sooner, and a hundred later. Nothing is taken where the schema has
+#: changed, or a job is due that may go first. Newer SQLite would turn an EXISTS for the version into a join,
 #: and then sort all ready jobs.
 CLAIM_ALONE = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
         AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
-        AND (SELECT version FROM dibs_meta) = 3
+        AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
         AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
     ORDER BY priority DESC, seq LIMIT ?3)
 RETURNING {_COLUMNS}
@@ -81,7 +102,8 @@ WHERE seq = ? AND receipt = ?
 """
 # What is not kept is taken out before the outcome is recorded: SQLite writes a row anew as a whole with each change.
 _EMPTY = """
-UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error), properties = nullif(rtrim(properties), '{}')
+UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error), headers = iif(private, NULL, headers),
+       properties = nullif(rtrim(properties), '{}')
 WHERE seq = ? AND receipt = ?
 """
 _DROP_BODY = "DELETE FROM dibs_bodies WHERE job = ?"
@@ -140,10 +162,11 @@ def promote(connection: sqlite3.Connection, queue: str, now: int, *, limit: int)
 
 def claim(connection: sqlite3.Connection, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery]:
     """Take at most `limit` jobs, in order. `name` is the queue's without the namespace."""
-    ready = _read_ready(connection, queue, limit)
-    if ready:
-        connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode([row[17] for row in ready]).decode()))
-    return to_deliveries(ready, name=name, receipt=receipt)
+    deliveries = to_deliveries(_read_ready(connection, queue, limit), name=name, receipt=receipt)
+    if deliveries:
+        seqs = [seq for seq, _ in map(attrgetter("receipt"), deliveries)]
+        connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
+    return deliveries
 
 
 def _read_ready(connection: sqlite3.Connection, queue: str, limit: int) -> list[Any]:
@@ -159,13 +182,13 @@ def _read_ready(connection: sqlite3.Connection, queue: str, limit: int) -> list[
     return connection.execute(_READY, (queue, limit)).fetchall()
 
 
-def to_deliveries(taken: list[Any], *, name: str, receipt: int) -> list[Delivery]:
+def to_deliveries(returned: list[Any], *, name: str, receipt: int) -> list[Delivery]:
     """Return what a claim returned, in order. `name` is the queue's without the namespace."""
     # RETURNING promises no order: sort by priority, and where that is the same by place.
-    taken.sort(key=itemgetter(17))
-    taken.sort(key=itemgetter(1), reverse=True)
+    taken = sorted(starmap(_Claimed, returned), key=attrgetter("seq"))
+    taken.sort(key=attrgetter("priority"), reverse=True)
     return [
-        Delivery(message=message, receipt=(row[17], receipt), returns=row[18])
+        Delivery(message=message, receipt=(row.seq, receipt), returns=row.returns)
         for message, row in zip(rows.to_messages(taken, name), taken, strict=True)
     ]
 
@@ -177,7 +200,7 @@ def settle(connection: sqlite3.Connection, outcomes: Settled, *, prefix: str, wo
     records = _Records(outcomes, prefix=prefix, worker=worker)
     if not records.write(connection):
         connection.execute("ROLLBACK TO settle")
-        held, lost = _sieve(connection, outcomes)
+        held, lost = _split_lost(connection, outcomes)
         records = _Records(held, prefix=prefix, worker=worker)
         records.write(connection)
     connection.execute("RELEASE settle")
@@ -216,16 +239,17 @@ class _Records:
         self._ids = [delivery.message.id for delivery, _ in outcomes]
         self._removed: list[Receipt] = []
         self._forgotten: list[str] = []
-        self._finished: list[tuple[Any, ...]] = []
+        self._finished: list[_Finished] = []
         self._cancelled: list[tuple[Any, ...]] = []
         self._buried: list[tuple[Any, ...]] = []
         self._released: list[Receipt] = []
-        self._again: list[tuple[Any, ...]] = []
+        self._again: list[rows.JobRow] = []
         self._runs: list[tuple[Any, ...]] = []
         #: Those whose body is not kept, and with it the error of a private one.
         self._emptied: list[Delivery] = []
-        #: Bodies of those that come again.
-        self._bodies: list[tuple[str, bytes]] = []
+        #: The messages of `_again`, and those among them whose tags are not indexed yet.
+        self._requeued: list[Message] = []
+        self._retagged: list[Message] = []
         self._logs: list[tuple[str, str]] = []
         #: Ids of finished jobs with a large body that is not private.
         self._large: list[tuple[str]] = []
@@ -239,7 +263,7 @@ class _Records:
             if isinstance(outcome, Done) and (run := outcome.run) is not None and not run.log:
                 message = delivery.message
                 if message.keep > 0 and not message.is_private and len(message.body) <= BODY_BYTES:
-                    finish((run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt))
+                    finish(_Finished(run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt))
                     continue
             self._add(delivery, outcome)
 
@@ -262,9 +286,9 @@ class _Records:
         if found < self._count:
             return False
         if self._again:
-            connection.executemany(rows.INSERT_AGAIN, self._again)
-        if self._bodies:
-            connection.executemany(rows.INSERT_BODY, self._bodies)
+            rows.insert(connection, self._again)
+            rows.store_bodies(connection, self._requeued)
+            rows.store_tags(connection, self._retagged)
         self.begun = history.add(connection, self._tally)
         if self._runs:
             connection.executemany(_ADD_RUN, self._runs)
@@ -288,7 +312,7 @@ class _Records:
                     elif len(message.body) > BODY_BYTES:
                         note = note or body_note(len(message.body))
                         self._emptied.append(delivery)
-                    self._finished.append((*self._times(run), note, result, *delivery.receipt))
+                    self._finished.append(_Finished(*self._times(run), note, result, *delivery.receipt))
             case Cancelled(run):
                 if self._is_kept(delivery, run):
                     why = PRIVATE_NOTE if delivery.message.is_private else None
@@ -320,14 +344,16 @@ class _Records:
 
     def _retry(self, delivery: Delivery, delay: float, message: Message, run: Run | None) -> None:
         self._removed.append(delivery.receipt)
-        due = self._now + math.ceil(delay * 1000) if delay > 0 else message.due
-        state = rows.DELAYED if delay > 0 else rows.READY
-        row = rows.to_row(message, self._prefix + message.queue, state=state, due=due)
-        self._bodies += rows.bodies([message])
+        row = rows.to_row(message, self._prefix)
+        row.due = self._now + math.ceil(delay * 1000) if delay > 0 else message.due
+        row.state = rows.DELAYED if delay > 0 else rows.READY
+        self._again.append(row)
+        self._requeued.append(message)
+        if message.headers and message.tags != delivery.message.tags:
+            self._retagged.append(message)
         if run is None:
-            self._again.append((*row, None, None))
             return
-        self._again.append((*row, run.started, self._worker))
+        row.started, row.worker = run.started, self._worker
         error = None if message.is_private else message.error
         self._runs.append((message.id, delivery.message.attempt, run.started, run.ended, self._worker, error))
 
@@ -353,7 +379,7 @@ def _encode_log(lines: Sequence[str]) -> str:
     return msgspec.json.encode(list(lines)).decode()
 
 
-def _sieve(connection: sqlite3.Connection, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
+def _split_lost(connection: sqlite3.Connection, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
     """Part the outcomes whose delivery is held from the deliveries that are lost. The first of two for one wins."""
     held, lost, seen = [], [], set()
     for delivery, outcome in outcomes:
@@ -365,19 +391,19 @@ def _sieve(connection: sqlite3.Connection, outcomes: Settled) -> tuple[Settled, 
     return held, lost
 
 
-def _finish(connection: sqlite3.Connection, finished: list[tuple[Any, ...]]) -> int:
+def _finish(connection: sqlite3.Connection, finished: list[_Finished]) -> int:
     """Record jobs that are done; return how many were held.
 
     So many as make the work here count take less than a ms each: most of them begin and end at the same one, and
     return the same. Recording those together takes a third of the time.
     """
     found = 0
-    single: list[tuple[Any, ...]] = []
-    for values, group in groupby(finished, itemgetter(0, 1, 2, 3, 4, 6)):
+    single: list[_Finished] = []
+    for values, group in groupby(finished, _all_but_seq):
         alike = list(group)
         if len(alike) < _ALIKE:
             single += alike
         else:
-            places = msgspec.json.encode([each[5] for each in alike]).decode()
+            places = msgspec.json.encode([each.seq for each in alike]).decode()
             found += connection.execute(_FINISH_ALIKE, (*values, places)).rowcount
-    return found + (connection.executemany(_FINISH, single).rowcount if single else 0)
+    return found + (connection.executemany(_FINISH, map(msgspec.structs.astuple, single)).rowcount if single else 0)

@@ -43,7 +43,6 @@ class Handover:
 
     __slots__ = (
         "bell",
-        "bodies",
         "error",
         "follower",
         "is_inserted",
@@ -62,16 +61,13 @@ class Handover:
         size: int,
         *,
         new: Sequence[rows.Alike] = (),
-        others: Sequence[rows.Row] = (),
-        bodies: Sequence[tuple[str, bytes]] = (),
+        others: Sequence[rows.JobRow] = (),
     ) -> None:
         self.messages = messages
         #: All of them as `rows.to_new` made them, or none.
         self.new = new
         #: Else all of them as `rows.to_row` did.
         self.others = others
-        #: Those that are too large for a row.
-        self.bodies = bodies
         self.queues = queues
         self.size = size
         #: Its transaction was about to commit. Who stored it may have been interrupted then.
@@ -186,7 +182,7 @@ class Commits:
             return False
         ((shared, own),) = handover.new
         try:
-            if self._store.run_alone(self._connection, rows.INSERT_ONE, (*own, *shared), size=handover.size) is None:
+            if self._store.run_alone(self._connection, rows.INSERT_ONE, (*shared, *own), size=handover.size) is None:
                 return False
             self._finish([handover])
         except FAULTS as error:
@@ -305,9 +301,10 @@ def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Hand
         if is_new:
             rows.insert_new(connection, [each for handover in alike for each in handover.new])
         else:
-            connection.executemany(rows.INSERT, [row for handover in alike for row in handover.others])
-    if bodies := [body for handover in batch for body in handover.bodies]:
-        connection.executemany(rows.INSERT_BODY, bodies)
+            for handover in alike:
+                rows.insert(connection, handover.others)
+                rows.store_bodies(connection, handover.messages)
+                rows.store_tags(connection, handover.messages)
 
 
 def outcome_of(handover: Handover, path: Path, error: DibsError) -> DibsError:

@@ -17,7 +17,7 @@ from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import Board, queue_mask
 from dibs.errors import BrokerError, DibsError, ReceiptLost
-from dibs.ledger import forgetting
+from dibs.ledger import forgetting, tags
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, now_ms
@@ -37,6 +37,8 @@ _RETURNING = (RetryIn, Released)
 _PRUNED_AT_ONCE, _PRUNE_EVERY = 500, 1.0
 #: A worker that waits for jobs rests so many times as long as that took, and goes on.
 _PRUNE_REST = 4
+#: Rows of `dibs_tags` that are checked for orphans at once, which takes about a millisecond, and seconds between.
+_SWEPT_AT_ONCE, _SWEEP_EVERY = 2000, 5.0
 #: Seconds between two erasures of finished private jobs from the WAL. Each costs a checkpoint.
 _ERASE_EVERY = 2.0
 
@@ -79,6 +81,9 @@ class SqliteConsumer:
         #: Jobs that have ended since the last pruning, where that left some over.
         self._ended = 0
         self._is_behind = False
+        self._next_sweep = 0.0
+        #: The last row of `dibs_tags` that `_sweep_tags` has checked.
+        self._swept = 0
         self._has_private_remains = False
         self._next_erasure = 0.0
         #: Not closed yet.
@@ -122,6 +127,8 @@ class SqliteConsumer:
         if self._membership.tend():
             self._look_for_cancels()
         self._prune()
+        if time.monotonic() >= self._next_sweep:
+            self._sweep_tags()
         if self._has_private_remains and time.monotonic() >= self._next_erasure:
             self._next_erasure = time.monotonic() + _ERASE_EVERY
             self._has_private_remains = not self._store.erase_log(self._connection)
@@ -242,6 +249,17 @@ class SqliteConsumer:
             if self._is_behind and self._has_room:
                 took = time.monotonic() - now
                 self._next_pruning = now + (1 + _PRUNE_REST) * took
+
+    def _sweep_tags(self) -> None:
+        """Delete some tags of jobs that an older version removed. While there are any, each `receive` continues."""
+        with self._store.read():
+            orphans, following = tags.find_orphans(self._connection, self._swept, _SWEPT_AT_ONCE)
+        if orphans:
+            with self._store.write(self._connection, size=len(orphans) * 256):
+                tags.remove_orphans(self._connection, orphans)
+        else:
+            self._next_sweep = time.monotonic() + _SWEEP_EVERY
+        self._swept = following
 
     def _claim(self, limit: int) -> list[Delivery]:
         with self._store.read():

@@ -1,7 +1,8 @@
 """The dead letters of a queue: seen, replayed, dropped. Done in small steps, so that others get their turns.
 
 Costs by the letters that are looked at: the index is in their order and has their times, so a page behind some
-letter, or of some hours, is found at once. No index has their tasks and reasons: those are read row by row.
+letter, or of some hours, is found at once. No index has their tasks and reasons: those, and tags, are read
+row by row.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any
 
 from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.store import Store
-from dibs.ledger import forgetting, tables
+from dibs.ledger import forgetting, tables, tags
 from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
 
@@ -23,33 +24,28 @@ BATCH = 1000
 #: Beyond all times and places: the largest integer that SQLite has.
 _END = 2**63 - 1
 
-# Served by dibs_dead, in its order; task and reason are read from the rows. All have the same first parameters.
-_WINDOW = """
-SELECT ended, seq, id, (?2 IS NULL OR task IS ?2) AND (?3 IS NULL OR reason IS ?3)
-FROM dibs_jobs
-WHERE state = 3 AND queue = ?1 AND (ended, seq) > (?5, ?6) AND ended < ?4 AND seq <= ?7 ORDER BY ended, seq LIMIT ?8
+# Each of the next three queries returns a position, the job's id, whether task and reason match, and the headers.
+_CANDIDATE = f"""
+ended, seq, id, (:task IS NULL OR task IS :task) AND (:reason IS NULL OR reason IS :reason),
+iif(:has_tags, {tables.HEADERS}, NULL)
 """
-_CAUSES = """
-SELECT ended, seq, task, ifnull(reason, ''), ifnull(death_error, ''),
-       (?2 IS NULL OR task IS ?2) AND (?3 IS NULL OR reason IS ?3)
-FROM dibs_jobs
-WHERE state = 3 AND queue = ?1 AND (ended, seq) > (?5, ?6) AND ended < ?4 AND seq <= ?7 ORDER BY ended, seq LIMIT ?8
+# Served by dibs_dead, in its order.
+_RANGE = """
+FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
+AND seq <= :last ORDER BY ended, seq LIMIT :limit
 """
+_WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
+_CAUSES = f"SELECT {_CANDIDATE}, task, ifnull(reason, ''), ifnull(death_error, '') {_RANGE}"
 # Served by the index of the ids; the plus signs keep SQLite from going through all the dead instead.
-_NAMED = """
-SELECT ended, seq, id, (?2 IS NULL OR task IS ?2) AND (?3 IS NULL OR reason IS ?3)
-FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?7)) AND +state = 3 AND +queue = ?1
-      AND (+ended, seq) > (?5, ?6) AND +ended < ?4
-"""
+_NAMED = f"""
+SELECT {_CANDIDATE} FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND +queue = :queue
+      AND (+ended, seq) > (:ended, :seq) AND +ended < :before
+"""  # noqa: S608 -- of constants
 _PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND +queue = ? AND +state = 3"
 _LAST = "SELECT ifnull(max(seq), 0) FROM dibs_jobs"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is given again.
-_LETTER = f"""
-SELECT id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private, task,
-       content_type, headers, properties, error, {tables.BODY}, reason, death_error, ended, worker
-FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3
-"""  # noqa: S608 -- of constants
+_LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3"  # noqa: S608
 # The last run is stored in the job's row, which a replay resets.
 _KEEP_RUN = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
@@ -100,16 +96,16 @@ class DeadLetters:
                 with self._lend() as connection, self._store.read():
                     row = connection.execute(_LETTER, place).fetchone()
                 if row is not None:  # else it was replayed or dropped just now
-                    yield rows.to_letter(row, self._name)
+                    yield rows.to_letter(rows.JobRow(*row), self._name)
 
     def causes(self, selection: Selection) -> Generator[Cause]:
         """Yield the causes of the selected letters, oldest first."""
         if selection.ids is not None:
             yield from map(cause_of, self.each(selection, after=None))
             return
-        for found in self._windows(_CAUSES, *self._bounds(selection, (-1, -1))):
-            for died, _, task, reason, error, fits in found:
-                if fits:
+        for found in self._windows(_CAUSES, self._parameters(selection, (-1, -1))):
+            for died, _, _, fits, headers, task, reason, error in found:
+                if fits and tags.match(selection.tags, headers):
                     yield task, reason, error, tables.read_time(died)
 
     def replay(self, selection: Selection) -> int:
@@ -132,50 +128,63 @@ class DeadLetters:
 
         Those that die meanwhile, again perhaps, are behind the last row that there is now, and not among them.
         """
-        fixed, start = self._bounds(selection, start)
-        if selection.ids is not None:
-            named = self._named(fixed, start, list(selection.ids))
-            yield from (named[first : first + BATCH] for first in range(0, len(named), BATCH))
-            return
-        for found in self._windows(_WINDOW, fixed, start):
-            if places := [(seq, job_id) for _, seq, job_id, fits in found if fits]:
+        parameters = self._parameters(selection, start)
+        ids = selection.ids
+        for found in self._windows(_WINDOW, parameters) if ids is None else self._named(parameters, list(ids)):
+            places = [
+                (seq, job_id)
+                for _, seq, job_id, fits, headers in found
+                if fits and tags.match(selection.tags, headers)
+            ]
+            if places:
                 yield places
 
-    def _bounds(self, selection: Selection, start: tuple[int, int]) -> tuple[tuple[object, ...], tuple[int, int]]:
-        """Return the first parameters of each query, and the position after which it starts."""
-        fixed = (self._queue, selection.task, selection.reason, _bounded(selection.died_before, _END))
-        return fixed, max(start, (_bounded(selection.died_since, 0) - 1, _END))
+    def _parameters(self, selection: Selection, start: tuple[int, int]) -> dict[str, object]:
+        """Return the parameters of a query that begins after the position `start`."""
+        ended, seq = max(start, (_bounded(selection.died_since, 0) - 1, _END))
+        return {
+            "queue": self._queue,
+            "task": selection.task,
+            "reason": selection.reason,
+            "has_tags": bool(selection.tags),
+            "before": _bounded(selection.died_before, _END),
+            "ended": ended,
+            "seq": seq,
+        }
 
-    def _windows(self, query: str, fixed: tuple[object, ...], start: tuple[int, int]) -> Iterator[list[Any]]:
+    def _windows(self, query: str, parameters: dict[str, object]) -> Iterator[list[Any]]:
         """Yield the rows of a query in batches, and hold no connection in between."""
         with self._lend() as connection, self._store.read():
             (last,) = connection.execute(_LAST).fetchone()
+        window = parameters | {"last": last, "limit": BATCH}
         while True:
             with self._lend() as connection, self._store.read():
-                found = connection.execute(query, (*fixed, *start, last, BATCH)).fetchall()
+                found = connection.execute(query, window).fetchall()
             yield found
             if len(found) < BATCH:
                 return
-            start = found[-1][:2]
+            window["ended"], window["seq"], *_ = found[-1]
 
-    def _named(self, fixed: tuple[object, ...], start: tuple[int, int], ids: list[str]) -> list[_Place]:
-        found: list[tuple[int, int, str, int]] = []
+    def _named(self, parameters: dict[str, object], ids: list[str]) -> Iterator[list[Any]]:
+        """Yield the rows of these ids in batches, oldest first."""
+        found = []
         for first in range(0, len(ids), BATCH):
             part = json.dumps(ids[first : first + BATCH])
             with self._lend() as connection, self._store.read():
-                found += connection.execute(_NAMED, (*fixed, *start, part)).fetchall()
-        return [(seq, job_id) for _, seq, job_id, fits in sorted(found) if fits]
+                found += connection.execute(_NAMED, parameters | {"ids": part}).fetchall()
+        found.sort()
+        yield from (found[first : first + BATCH] for first in range(0, len(found), BATCH))
 
 
 def _replay(connection: sqlite3.Connection, places: list[_Place]) -> int:
     connection.executemany(_KEEP_RUN, places)
-    ids = [place[1] for place in places if connection.execute(_REPLAY, place).rowcount]
+    ids = [job_id for seq, job_id in places if connection.execute(_REPLAY, (seq, job_id)).rowcount]
     forgetting.forget_notes(connection, ids)
     return len(ids)
 
 
 def _drop(connection: sqlite3.Connection, places: list[_Place]) -> int:
-    ids = [place[1] for place in places if connection.execute(_DROP, place).rowcount]
+    ids = [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
     forgetting.forget(connection, ids)
     return len(ids)
 

@@ -24,7 +24,7 @@ from dibs.brokers.sqlite.liveness import Standing, Worker, examine, lock_path, r
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.place import check_place, check_reachable
 from dibs.errors import BrokerError
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION, read_version
 from dibs.model.facts import FileFacts, Lodger, StoreFacts
 
 #: Seconds that a look waits for who has the file locked.
@@ -35,7 +35,6 @@ _PAUSE = 1.0
 _MOST_DAMAGE = 10
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
-_VERSION = "SELECT version FROM dibs_meta"
 # Each is served by an index alone: all jobs, less those in the states that there are.
 _STRANGE = """
 SELECT (SELECT count(*) FROM dibs_jobs)
@@ -170,7 +169,7 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
     found: dict[str, object] = {"other_tables": sorted(name for name in tables if not name.startswith("dibs_"))}
     if "dibs_meta" not in tables:
         return found
-    found["schema"] = version = (connection.execute(_VERSION).fetchone() or (None,))[0]
+    found["schema"] = version = read_version(connection)
     if version == SCHEMA_VERSION:
         (found["strange_rows"],) = connection.execute(_STRANGE).fetchone()
         workers = [Worker(*row) for row in connection.execute(counts.WORKERS).fetchall()]

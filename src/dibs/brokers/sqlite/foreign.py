@@ -17,7 +17,7 @@ from dibs.brokers.sqlite.errors import Busy, translated
 from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
 from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
-from dibs.ledger import tables
+from dibs.ledger import schema
 
 
 def unwrap(given: Any) -> sqlite3.Connection:
@@ -50,8 +50,10 @@ def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, 
         try:
             if not _lock_tables(cursor):
                 check_owner(cursor, path, may_share=may_share)
-                _create_tables(connection)
+                _create_tables(cursor)
             check_known(cursor, path)
+            if handover.others:  # plain jobs need none of the additions
+                schema.extend(cursor)
             cursor.executemany(ADD_QUEUE, [(name,) for name in handover.queues])
             insert(cursor, handover, path=path)
             if handover.error is not None:
@@ -99,16 +101,16 @@ def _lock_tables(cursor: sqlite3.Cursor) -> bool:
     return True
 
 
-def _create_tables(connection: sqlite3.Connection) -> None:
+def _create_tables(cursor: sqlite3.Cursor) -> None:
     """Create all tables or none: the caller may catch an error and commit."""
-    connection.execute("SAVEPOINT dibs_tables")
+    cursor.execute("SAVEPOINT dibs_tables")
     try:
-        tables.create(connection)
+        schema.create(cursor)
     except BaseException:
         with suppress(sqlite3.Error):  # some errors end the transaction
-            connection.execute("ROLLBACK TO dibs_tables")
+            cursor.execute("ROLLBACK TO dibs_tables")
         raise
-    connection.execute("RELEASE dibs_tables")
+    cursor.execute("RELEASE dibs_tables")
 
 
 def _begin(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:

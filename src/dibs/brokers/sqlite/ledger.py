@@ -57,6 +57,12 @@ class SqliteLedger:
             found = tables.job(connection, id, prefix=self._prefix)
             return None if found is None else _with_workers(connection, [found])[0]
 
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these. See `Ledger.find`."""
+        with self._one_moment() as connection:
+            found = tables.find(connection, ids, prefix=self._prefix)
+            return {info.id: info for info in _with_workers(connection, found)}
+
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the jobs that are meant, newest first. See `Ledger.jobs`."""
         with self._one_moment() as connection:

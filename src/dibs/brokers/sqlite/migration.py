@@ -14,7 +14,7 @@ import sqlite3
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.ledger import tables
+from dibs.ledger import schema
 
 #: The versions that can be brought to this one's.
 OLDER = (1, 2)
@@ -49,7 +49,7 @@ _BRING = {
         "DROP TABLE dibs_jobs_1",
         "DROP TABLE dibs_queues_1",
     ),
-    2: ("UPDATE dibs_meta SET version = 3",),
+    2: (),
 }
 
 
@@ -65,11 +65,13 @@ def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Pa
     _keep_copy(reader, copy_of(path, version))
     for statement in _MOVE_AWAY[version]:
         connection.execute(statement)
-    for statement in tables.statements():
+    for statement in schema.statements():
         if _is_new(statement, version):
             connection.execute(statement)
     for statement in _BRING[version]:
         connection.execute(statement)
+    schema.write_version(connection)
+    schema.extend(connection)
 
 
 def _is_new(statement: str, version: int) -> bool:

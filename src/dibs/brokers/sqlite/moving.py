@@ -13,7 +13,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import closing
-from itertools import groupby
+from itertools import groupby, starmap
 from typing import Any
 
 from dibs.brokers.contract import QueueInfo
@@ -29,6 +29,14 @@ from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms
 from dibs.moving.ends import BATCH, BATCH_BYTES, Arrivals, Piece, State, apart, new_mark
 
+
+class _Marked(rows.JobRow):
+    """The columns of a job that is being moved."""
+
+    seq: int = 0
+    receipt: int = 0
+
+
 #: States as they are stored; a marked row's receipt ends with the one that it had.
 _STATES: dict[State, int] = {"ready": 0, "delayed": 1, "dead": 3}
 _STATE_BITS = 2
@@ -41,10 +49,7 @@ _NEXT = {
     state: f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
     for state, order in _ORDERS.items()
 }
-_COLUMNS = f"""
-id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private, task, content_type,
-headers, properties, error, {tables.BODY}, reason, death_error, ended, worker, seq, receipt, queue
-"""
+_COLUMNS = rows.columns(_Marked)
 # Served by the primary key.
 _MARK = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ? << {_STATE_BITS} | state WHERE seq IN (SELECT value FROM json_each(?))
@@ -70,13 +75,6 @@ _COUNT_RUNNING = f"""
 SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= 1 << {CLAIM_BITS} GROUP BY queue
 """  # noqa: S608
 
-# Takes what `to_row` returns, and behind it what there is of the dead only.
-_INSERT = """
-INSERT INTO dibs_jobs (id, queue, state, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since,
-                       keep, private, task, content_type, headers, properties, error, body, reason, death_error,
-                       ended, worker)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-"""
 _CAME = "INSERT OR IGNORE INTO dibs_moved (job) VALUES (?)"
 # Served by the index of the ids.
 _TAKEN = f"SELECT task, enqueued, {tables.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
@@ -152,9 +150,9 @@ class SqliteSource:
         stored = {self._prefix + queue for queue in queues}
         place = (-1, -1)
         try:
-            while found := self._select(_MARKED, place):
-                place = (found[-1][22], found[-1][21])
-                pieces = [self._piece(row, is_doubtful=True) for row in found if row[23] in stored]
+            while found := list(starmap(_Marked, self._select(_MARKED, place))):
+                place = (found[-1].receipt, found[-1].seq)
+                pieces = [self._piece(row, is_doubtful=True) for row in found if row.queue in stored]
                 for _, alike in groupby(pieces, key=lambda piece: piece.letter is None):
                     yield from apart(list(alike))
         finally:
@@ -221,7 +219,7 @@ class SqliteSource:
             with opened.store.write(connection, size=len(found) * 256):
                 seqs = list(_fitting(connection.execute(_NEXT[state], (stored, BATCH))))
                 marked = connection.execute(_MARK, (self.mark, json.dumps(seqs))).fetchall()
-        by_place = {row[21]: row for row in marked}  # RETURNING promises no order
+        by_place = {row.seq: row for row in starmap(_Marked, marked)}  # RETURNING promises no order
         return [self._piece(by_place[seq], is_doubtful=False) for seq in seqs]
 
     def _release(self) -> None:
@@ -235,15 +233,14 @@ class SqliteSource:
         opened.waiters.wake(cancelled)
         opened.board.wake(set(queues), len(queues))
 
-    def _piece(self, row: tuple[Any, ...], *, is_doubtful: bool) -> Piece:
-        seq, receipt, stored = row[21:24]
-        queue = stored.removeprefix(self._prefix)
-        is_dead = receipt & 3 == _STATES["dead"]
+    def _piece(self, row: _Marked, *, is_doubtful: bool) -> Piece:
+        queue = row.queue.removeprefix(self._prefix)
+        is_dead = row.receipt & 3 == _STATES["dead"]
         return Piece(
             message=rows.to_message(row, queue),
             letter=rows.to_letter(row, queue) if is_dead else None,
-            hold=seq,
-            mark=receipt >> _STATE_BITS,
+            hold=row.seq,
+            mark=row.receipt >> _STATE_BITS,
             is_doubtful=is_doubtful,
         )
 
@@ -306,18 +303,15 @@ class SqliteSink:
 
     def _insert(self, connection: sqlite3.Connection, piece: Piece) -> str | None:
         """Insert one; return why it can't be stored here."""
-        message, letter, now = piece.message, piece.letter, now_ms()
-        end: tuple[object, ...] = (None, None, None, None)
-        if letter is not None:
-            state = _STATES["dead"]
-            # Without a time it would be found by nobody: it has its place in the index by it.
-            end = (letter.reason, letter.error, now if letter.died is None else letter.died, letter.worker)
-        else:
-            state = rows.READY if message.due is None or message.due <= now else rows.DELAYED
-        row = rows.to_row(message, self._prefix + message.queue, state=state, due=message.due)
+        row = rows.to_row(piece.message, self._prefix)
+        if (letter := piece.letter) is not None:
+            row.state, row.reason, row.death_error = _STATES["dead"], letter.reason, letter.error
+            row.worker = letter.worker
+            row.ended = now_ms() if letter.died is None else letter.died  # dead letters are indexed by this time
         try:
-            connection.execute(_INSERT, (*row, *end))
-            connection.executemany(rows.INSERT_BODY, rows.bodies([message]))
+            rows.insert(connection, [row])
+            rows.store_bodies(connection, [piece.message])
+            rows.store_tags(connection, [piece.message])
         except FAULTS as error:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CONSTRAINT_UNIQUE:
                 return f"A field has a wrong type or size: {error}."

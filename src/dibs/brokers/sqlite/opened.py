@@ -64,8 +64,8 @@ class Opened:
             return self._waiting
 
     def _close_store(self) -> None:
-        """Close it while no other thread hands over; those that have begun are told."""
-        with self.commits.turn:
+        """Close the store while no other thread enqueues or reads."""
+        with self.commits.turn, self.store.lending:
             self.store.close()
 
     def close(self) -> None:

@@ -1,77 +1,132 @@
-"""A message as a row of `dibs_jobs`, and back. Reading never fails, whichever program wrote the row."""
+"""A message as a row of `dibs_jobs`, and back. Reading never fails, whichever program wrote the row.
+
+This is the only module that lists a message's columns. Statements take their lists from the row classes.
+"""
 
 from __future__ import annotations
 
 import functools
-import sqlite3
 from collections.abc import Iterable, Sequence
 from itertools import chain, groupby
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
 from msgspec.structs import astuple, replace
 
+from dibs.ledger import tags
 from dibs.ledger.life import BODY_BYTES
-from dibs.ledger.tables import LAST_MS, read_time
+from dibs.ledger.schema import SCHEMA_VERSION, Database, insert_into, select_list
+from dibs.ledger.tables import BODY, LAST_MS, read_time
 from dibs.model.codec import ENCODER
 from dibs.model.limits import HEADER_DEPTH
-from dibs.model.message import Message
+from dibs.model.message import Message, now_ms
+from dibs.model.selection import visible_tags
 from dibs.outcome import DeadLetter
 
 #: States as they are stored. In SQL they stand as numbers: SQLite uses a partial index only where the query
 #: repeats its condition literally.
 READY, DELAYED = 0, 1
 
-_NEW_COLUMNS = """
-INSERT INTO dibs_jobs (id, enqueued, body, queue, state, priority, attempt, crashes, suspect, keep, private, task,
-                       content_type)
-"""
-#: Takes one job's own values and those that it could share: nothing is inserted where the schema is not version 3.
-INSERT_ONE = _NEW_COLUMNS + "SELECT ?, ?, ?, ?, 0, ?, 1, 0, 0, ?, ?, ?, ? FROM dibs_meta WHERE version = 3"  # noqa: S608
+
+class MessageRow(msgspec.Struct, gc=False):
+    """The columns that hold a message."""
+
+    id: str
+    priority: int
+    due: int | None
+    expires: int | None
+    attempt: int
+    crashes: int
+    suspect: int
+    enqueued: int | None
+    unknown_since: int | None
+    keep: int
+    private: int
+    task: str | None
+    content_type: str | None
+    headers: str | None
+    properties: str | None
+    error: str | None
+    body: bytes
+
+
+class JobRow(MessageRow):
+    """A message with its queue and state, its last run, and its death."""
+
+    queue: str
+    state: int
+    started: int | None = None
+    ended: int | None = None
+    worker: str | None = None
+    reason: str | None = None
+    death_error: str | None = None
+
+
+class _Shared(msgspec.Struct, gc=False):
+    """The columns that the plain jobs of one task have in common."""
+
+    queue: str
+    priority: int
+    keep: int
+    task: str | None
+    content_type: str | None
+
+
 #: Rows that one statement inserts. More gain nothing, and it has to be read once per connection.
 _AT_ONCE = 64
 _FIELDS = Message.__struct_fields__
-#: What each job has of its own, in the order of `_NEW_COLUMNS`, and where the bodies of many stand.
+#: The fields and columns in which such jobs differ.
 _OWN = ("id", "enqueued", "body")
-_BODY = slice(2, None, 3)
+_BODY = slice(_OWN.index("body"), None, len(_OWN))
 _own_values = itemgetter(*map(_FIELDS.index, _OWN))
 #: What it mostly shares with its neighbours.
 _shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in _OWN))
-#: Takes what `to_row` returns. `seq` is given by SQLite: one more than the largest there is.
-INSERT = """
-INSERT INTO dibs_jobs (id, queue, state, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since,
-                       keep, private, task, content_type, headers, properties, error, body)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-"""
-#: Takes what `to_row` returns, with when the last run began and whose it was behind it.
-INSERT_AGAIN = """
-INSERT INTO dibs_jobs (id, queue, state, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since,
-                       keep, private, task, content_type, headers, properties, error, body, started, worker)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
-"""
+_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in _OWN))
 
-#: Takes what `bodies` returns. What stands there already is the same job's: it comes again.
-INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
+#: The columns that are the same for every plain job.
+_CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
+_INSERT_PLAIN = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *_Shared.__struct_fields__, *_OWN])})"
+# SQLite chooses `seq`: one more than the largest.
+_INSERT = insert_into("dibs_jobs", JobRow.__struct_fields__)
+# An existing body belongs to the same job, which is being retried.
+_INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 
-#: Follows the JSON of a private job's properties and pushes its errors and body onto overflow pages. SQLite erases
+#: White space beside JSON that pushes a private job's headers, errors and body onto overflow pages. SQLite erases
 #: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
 _PADDING = " " * 4096
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _PACKER = msgspec.msgpack.Encoder()
 
-#: Of what `to_message` takes, all but id, time and body.
-_common_columns = itemgetter(*range(1, 7), *range(8, 16))
-
-#: A row as `to_row` made it, in its order. `INSERT` and this differ in nothing but the state.
-Row = tuple[Any, ...]
 #: New jobs that differ in id, time and body alone: what they share, and these three of each, one behind the other.
 #: The body is a bytearray: for anything but that, text and numbers sqlite3 looks for an adapter, which takes longer
 #: than to copy it.
-Alike = tuple[Row, list[Any]]
+Alike = tuple[tuple[Any, ...], list[Any]]
 
 
-def insert_new(connection: sqlite3.Connection | sqlite3.Cursor, new: Iterable[Alike]) -> None:
+def columns(row: type[MessageRow]) -> str:
+    """Return the result columns from which this row class is built."""
+    return select_list(row.__struct_fields__, body=BODY)
+
+
+def insert(connection: Database, jobs: Iterable[JobRow]) -> None:
+    """Insert rows at the end of their queues, in this order."""
+    connection.executemany(_INSERT, map(astuple, jobs))
+
+
+def store_bodies(connection: Database, messages: Iterable[Message]) -> None:
+    """Store the bodies that are too large for a row."""
+    # The length comes first, which saves a call for each small job.
+    if large := [(each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and is_apart(each)]:
+        connection.executemany(_INSERT_BODY, large)
+
+
+def store_tags(connection: Database, messages: Iterable[Message]) -> None:
+    """Add the tags of these messages to the search index."""
+    tags.store(connection, {each.id: own for each in messages if each.headers and (own := visible_tags(each))})
+
+
+def insert_new(connection: Database, new: Iterable[Alike]) -> None:
     """Insert what `to_new` returned, in this order.
 
     Most jobs are handed over along with others of their task. What they share is bound once for many, and SQLite is
@@ -90,9 +145,19 @@ def insert_new(connection: sqlite3.Connection | sqlite3.Cursor, new: Iterable[Al
 @functools.cache
 def _insertion(count: int) -> str:
     """Return the statement for so many rows that share all but id, time and body. Counts are powers of two."""
-    own = range(7, 7 + 3 * count, 3)
-    values = (f"(?{first}, ?{first + 1}, ?{first + 2}, ?1, 0, ?2, 1, 0, 0, ?3, ?4, ?5, ?6)" for first in own)
-    return f"{_NEW_COLUMNS} VALUES {', '.join(values)}"
+    return f"{_INSERT_PLAIN} VALUES " + ", ".join(f"({_plain_values(index)})" for index in range(count))
+
+
+def _plain_values(index: int) -> str:
+    """Return the values of one plain job. The shared parameters come first, then those of each job."""
+    shared = range(1, 1 + len(_Shared.__struct_fields__))
+    first = shared.stop + index * len(_OWN)
+    parameters = [f"?{number}" for number in (*shared, *range(first, first + len(_OWN)))]
+    return ", ".join([*map(str, _CONSTANTS.values()), *parameters])
+
+
+#: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
+INSERT_ONE = f"{_INSERT_PLAIN} SELECT {_plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"  # noqa: S608
 
 
 def to_new(messages: Sequence[Message], prefix: str) -> list[Alike] | None:
@@ -119,47 +184,52 @@ def to_new(messages: Sequence[Message], prefix: str) -> list[Alike] | None:
     return new
 
 
-def _to_shared(message: Message, prefix: str) -> Row | None:
-    """Return what it may share with others; None: there is more to it than `_NEW_COLUMNS` have room for."""
+def _to_shared(message: Message, prefix: str) -> tuple[Any, ...] | None:
+    """Return the values of `_Shared`, or None if this is not a plain job."""
     if message.due is not None or message.expires is not None or message.unknown_since is not None:
         return None
     if message.attempt != 1 or message.crashes or message.is_suspect or message.error is not None:
         return None
     if message.headers or message.properties or message.is_private:
         return None
-    return (
-        prefix + message.queue,
-        message.priority,
-        round(message.keep * 1000),
-        int(message.is_private),
-        message.task,
-        message.content_type,
+    shared = _Shared(
+        queue=prefix + message.queue,
+        priority=message.priority,
+        keep=round(message.keep * 1000),
+        task=message.task,
+        content_type=message.content_type,
     )
+    return astuple(shared)
 
 
-def to_row(message: Message, queue: str, *, state: int, due: int | None) -> Row:
-    """Return the values for INSERT. `queue` has the namespace."""
+def to_row(message: Message, prefix: str) -> JobRow:
+    """Return the row of a waiting job. `prefix` is the namespace with its dot, or ""."""
+    headers = ENCODER.encode(message.headers).decode() if message.headers else None
     properties = msgspec.json.encode(message.properties).decode() if message.properties else None
-    return (
-        message.id,
-        queue,
-        state,
-        message.priority,
-        due,
-        message.expires,
-        message.attempt,
-        message.crashes,
-        message.is_suspect,
-        message.enqueued,
-        message.unknown_since,
-        round(message.keep * 1000),
-        message.is_private,
-        message.task,
-        message.content_type,
-        ENCODER.encode(message.headers).decode() if message.headers else None,
-        (properties or "{}") + _PADDING if message.is_private else properties,
-        message.error,
-        b"" if is_apart(message) else message.body,
+    if message.is_private and headers:
+        headers = _PADDING + headers
+    elif message.is_private:
+        properties = (properties or "{}") + _PADDING
+    return JobRow(
+        id=message.id,
+        priority=message.priority,
+        due=message.due,
+        expires=message.expires,
+        attempt=message.attempt,
+        crashes=message.crashes,
+        suspect=message.is_suspect,
+        enqueued=message.enqueued,
+        unknown_since=message.unknown_since,
+        keep=round(message.keep * 1000),
+        private=message.is_private,
+        task=message.task,
+        content_type=message.content_type,
+        headers=headers,
+        properties=properties,
+        error=message.error,
+        body=b"" if is_apart(message) else message.body,
+        queue=prefix + message.queue,
+        state=DELAYED if message.due is not None and message.due > now_ms() else READY,
     )
 
 
@@ -168,40 +238,32 @@ def is_apart(message: Message) -> bool:
     return len(message.body) > BODY_BYTES and not message.is_private
 
 
-def bodies(messages: Iterable[Message]) -> list[tuple[str, bytes]]:
-    """Return the values for INSERT_BODY, of those that are too large for a row."""
-    # The length comes first, which saves a call for each small job.
-    return [(each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and is_apart(each)]
-
-
-def to_message(values: Sequence[Any], queue: str) -> Message:
-    """Return the message of these columns: id, priority, due … as `claims` and `dead` select them."""
-    (job_id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private) = values[:11]
-    (task, content_type, headers, properties, error, body) = values[11:17]
-    # Run for every job, so that it is written out: a call costs more than what it does.
+def to_message(row: MessageRow, queue: str) -> Message:
+    """Return the message in a row. `queue` is the name without the namespace."""
+    # This runs for every job, so it avoids calls.
     return Message(
-        body=body,
+        body=row.body,
         queue=queue,
-        id=job_id,
-        task=task,
-        content_type=content_type,
-        headers=_read_object(headers) if headers else {},
-        properties=_read_object(properties) if properties else {},
-        priority=priority,
-        attempt=attempt if attempt > 0 else 1,
-        crashes=max(0, crashes),
-        is_suspect=bool(suspect),
-        enqueued=read_time(enqueued),
-        due=None if due is None else read_time(due),
-        expires=None if expires is None else read_time(expires),
-        unknown_since=None if unknown_since is None else read_time(unknown_since),
-        error=error,
-        keep=(keep if 0 <= keep <= LAST_MS else max(0, min(keep, LAST_MS))) / 1000,
-        is_private=bool(private),
+        id=row.id,
+        task=row.task,
+        content_type=row.content_type,
+        headers=_read_object(row.headers) if row.headers else {},
+        properties=_read_object(row.properties) if row.properties else {},
+        priority=row.priority,
+        attempt=row.attempt if row.attempt > 0 else 1,
+        crashes=max(0, row.crashes),
+        is_suspect=bool(row.suspect),
+        enqueued=read_time(row.enqueued),
+        due=None if row.due is None else read_time(row.due),
+        expires=None if row.expires is None else read_time(row.expires),
+        unknown_since=None if row.unknown_since is None else read_time(row.unknown_since),
+        error=row.error,
+        keep=(row.keep if 0 <= row.keep <= LAST_MS else max(0, min(row.keep, LAST_MS))) / 1000,
+        is_private=bool(row.private),
     )
 
 
-def to_messages(taken: Sequence[Row], queue: str) -> list[Message]:
+def to_messages(taken: Sequence[MessageRow], queue: str) -> list[Message]:
     """Return the messages of many rows, in their order.
 
     Neighbours differ in id, time and body alone, mostly: a copy with these is had in a third of the time.
@@ -211,19 +273,18 @@ def to_messages(taken: Sequence[Row], queue: str) -> list[Message]:
         first, *others = alike
         message = to_message(first, queue)
         messages.append(message)
-        messages += [replace(message, id=row[0], enqueued=read_time(row[7]), body=row[16]) for row in others]
+        messages += [replace(message, id=row.id, enqueued=read_time(row.enqueued), body=row.body) for row in others]
     return messages
 
 
-def to_letter(values: Sequence[Any], queue: str) -> DeadLetter:
-    """Return the dead letter of a message's columns with reason, death_error, ended and worker behind them."""
-    reason, death_error, died, worker = values[17:21]
+def to_letter(row: JobRow, queue: str) -> DeadLetter:
+    """Return the dead letter in a row."""
     return DeadLetter(
-        message=to_message(values, queue),
-        reason=reason or "",
-        error=death_error or "",
-        died=read_time(died),
-        worker=worker,
+        message=to_message(row, queue),
+        reason=row.reason or "",
+        error=row.death_error or "",
+        died=read_time(row.ended),
+        worker=row.worker,
     )
 
 
@@ -234,7 +295,8 @@ def _read_object(text: str) -> dict[str, Any]:
         _PACKER.encode(value)  # as an executor gets it, which has no whole numbers of over 64 bits
     except (msgspec.DecodeError, RecursionError, OverflowError):
         return {"dibs-unreadable": text}
-    return {"dibs-unreadable": text} if _is_deep(value) else value
+    may_be_deep = text.count("{") + text.count("[") > HEADER_DEPTH
+    return {"dibs-unreadable": text} if may_be_deep and _is_deep(value) else value
 
 
 def _is_deep(value: Any) -> bool:

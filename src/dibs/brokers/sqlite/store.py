@@ -30,10 +30,9 @@ from dibs.brokers.sqlite.owner import make_directory
 from dibs.brokers.sqlite.place import check_place
 from dibs.brokers.sqlite.transactions import begin, roll_back
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
-from dibs.ledger import tables
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger import schema
+from dibs.ledger.schema import SCHEMA_VERSION
 
-_VERSION = "SELECT version FROM dibs_meta"
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 
 
@@ -212,8 +211,7 @@ class Store:
             connection.execute("PRAGMA journal_size_limit = 0")
             try:
                 with self.write(connection):
-                    connection.execute("DELETE FROM dibs_meta")
-                    connection.execute("INSERT INTO dibs_meta (version) VALUES (?)", (SCHEMA_VERSION,))
+                    schema.write_version(connection)
             finally:
                 connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
             page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
@@ -241,7 +239,7 @@ class Store:
         Raises:
             StoreGone: another version of dibs has changed it.
         """
-        found = _version_of(connection)
+        found = schema.read_version(connection)
         if found != SCHEMA_VERSION:
             raise StoreGone(
                 f"{self.path} was changed to schema version {found} while it was open; this process knows version "
@@ -300,9 +298,11 @@ class Store:
                     try:
                         begin(connection, deadline, self._timeout)
                         if not has_tables(connection):
-                            tables.create(connection)
-                        elif (version := _version_of(connection)) in migration.OLDER:
+                            schema.create(connection)
+                        elif (version := schema.read_version(connection)) in migration.OLDER:
                             self._migrate(connection, version)
+                        elif version == SCHEMA_VERSION:
+                            schema.extend(connection)
                         connection.execute("COMMIT")
                     except BaseException:
                         roll_back(connection)
@@ -324,7 +324,10 @@ class Store:
 
     def _is_prepared(self, connection: sqlite3.Connection) -> bool:
         is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
-        return is_wal and has_tables(connection) and _version_of(connection) not in migration.OLDER
+        if not (is_wal and has_tables(connection)):
+            return False
+        version = schema.read_version(connection)
+        return not schema.missing(connection) if version == SCHEMA_VERSION else version not in migration.OLDER
 
     def _migrate(self, connection: sqlite3.Connection, version: int) -> None:
         reader = self.connect(synchronous="FULL")
@@ -388,7 +391,7 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
 
 def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> None:
     """Raise for a schema of another version than this one's."""
-    found = _version_of(connection)
+    found = schema.read_version(connection)
     if found != SCHEMA_VERSION:
         raise StoreUnusable(
             f"{path} has schema version {found}; this dibs knows version {SCHEMA_VERSION} only. Another "
@@ -424,11 +427,6 @@ def busy_text(path: Path, timeout: float) -> str:
 def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
     """Tell whether the database has dibs' tables."""
     return ("dibs_meta",) in connection.execute(_TABLES).fetchall()
-
-
-def _version_of(connection: sqlite3.Connection | sqlite3.Cursor) -> int | None:
-    row = connection.execute(_VERSION).fetchone()
-    return row[0] if row else None
 
 
 def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:

@@ -1,0 +1,177 @@
+"""Checks the filters of `app.jobs` and `app.control`, turns them into selections, and fills a page of jobs."""
+
+from __future__ import annotations
+
+import datetime as dt
+import time
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Literal, TypedDict
+
+import msgspec
+
+from dibs.errors import BadArguments, BadOption
+from dibs.ledger.ledger import Ledger
+from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status
+from dibs.model.message import now_ms
+from dibs.model.selection import Selection, TagFilter
+from dibs.model.tags import check_tag_name, tag_text
+
+#: An aware datetime, or an age as seconds or a timedelta.
+Moment = dt.datetime | dt.timedelta | float
+
+#: Jobs that one read of the ledger returns at most. Other threads wait for its connection.
+_READ_LIMIT = 500
+#: So many seconds are a timestamp that was given by mistake. As an age it would match every job.
+_TIMESTAMP = 1e9
+
+
+class JobFilters(TypedDict, total=False):
+    """The filters of `Dibs.jobs`."""
+
+    status: Status | Collection[Status] | None
+    queue: str | None
+    task: str | None
+    tags: Mapping[str, Any] | None
+    since: Moment | None
+    reason: str | None
+
+
+class DeadFilters(TypedDict, total=False):
+    """The filters of `Control.dead`, `Control.replay` and `Control.drop`."""
+
+    status: Literal["dead"]
+    queue: str
+    task: str
+    tags: Mapping[str, Any]
+    since: Moment
+    reason: str
+    older: Moment
+    newer: Moment
+
+
+def select_jobs(filters: JobFilters) -> JobSelection:
+    """Return the selection for these filters, or raise `BadOption`."""
+    _check(filters, JobFilters.__annotations__)
+    return JobSelection(
+        statuses=_statuses(filters.get("status")),
+        queue=filters.get("queue"),
+        task=filters.get("task"),
+        reason=filters.get("reason"),
+        since=_time("since", filters.get("since")),
+        tags=_tags(filters.get("tags")),
+    )
+
+
+def select_dead(ids: Collection[str | Iterable[str]], filters: DeadFilters) -> Selection:
+    """Return the selection for these ids and filters, or raise `BadOption`. An empty list of ids selects nothing."""
+    _check(filters, DeadFilters.__annotations__)
+    if _statuses(filters.get("status")) not in (None, {"dead"}):
+        raise BadOption(
+            f"status={filters.get('status')!r}: this call works on dead letters only. To remove a waiting job, "
+            "cancel it or purge its queue."
+        )
+    starts = [start for name in ("since", "newer") if (start := _time(name, filters.get(name))) is not None]
+    return Selection(
+        ids=_ids(ids) if ids else None,
+        task=filters.get("task"),
+        reason=filters.get("reason"),
+        died_before=_time("older", filters.get("older")),
+        died_since=max(starts, default=None),
+        tags=_tags(filters.get("tags")),
+    )
+
+
+def find_jobs(ledger: Ledger, filters: JobFilters, *, limit: int, after: str | None, timeout: float | None) -> Page:
+    """Read the ledger until the page is full, no job is left or the time is over. See `Dibs.jobs`."""
+    selection = select_jobs(filters)
+    check_limit(limit)
+    if timeout is not None and not (isinstance(timeout, (int, float)) and timeout >= 0):
+        raise BadOption(f"timeout={timeout!r}: must be 0 seconds or more, or None for no limit.")
+    start = time.monotonic()
+    found: list[JobInfo] = []
+    while True:
+        page = ledger.jobs(selection, limit=min(_READ_LIMIT, limit - len(found)), after=after)
+        found += page.jobs
+        after = page.next
+        is_late = page.is_cut and timeout is not None and time.monotonic() - start >= timeout
+        if after is None or len(found) == limit or is_late:
+            return msgspec.structs.replace(page, jobs=found)
+
+
+def check_limit(limit: object) -> None:
+    """Raise `BadOption` if this is not the size of a page."""
+    if type(limit) is not int or limit < 1:
+        raise BadOption(f"limit={limit!r}: must be a whole number, 1 or more.")
+
+
+def check_text(name: str, value: object) -> str:
+    """Return the value if it is text that a broker can search for, or raise `BadOption`."""
+    if not isinstance(value, str):
+        advice = {"task": " Pass task.name.", "id": " Pass job.id."}.get(name, "")
+        raise BadOption(f"{name}={value!r:.80}: must be a str.{advice}")
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        raise BadOption(f"{name}={value!r:.80}: is not valid Unicode.") from None
+    return value
+
+
+def _check(filters: Mapping[str, object], known: Collection[str]) -> None:
+    for name, value in filters.items():
+        if name not in known:
+            raise BadOption(f"Unknown filter {name!r}. The filters are {', '.join(known)}.")
+        if name in {"queue", "task", "reason"} and value is not None:
+            check_text(name, value)
+
+
+def _ids(given: Iterable[object]) -> frozenset[str]:
+    return frozenset(check_text("id", each) for group in given for each in _several(group))
+
+
+def _statuses(given: object) -> frozenset[Status] | None:
+    if given is None:
+        return None
+    statuses = _several(given)
+    for status in statuses:
+        if status not in STATUSES:
+            raise BadOption(f"status={status!r:.80}: must be one of {', '.join(STATUSES)}.")
+    return frozenset(statuses)
+
+
+def _several(given: object) -> list[Any]:
+    return list(given) if isinstance(given, Iterable) and not isinstance(given, (str, bytes, Mapping)) else [given]
+
+
+def _tags(given: object) -> tuple[TagFilter, ...]:
+    if given is None:
+        return ()
+    if not isinstance(given, Mapping):
+        raise BadOption(f'tags={given!r:.80}: must be a dict of names and values, such as {{"order_id": 4711}}.')
+    return tuple(_tag(name, value) for name, value in given.items())
+
+
+def _tag(name: str, value: object) -> TagFilter:
+    check_tag_name(name)
+    try:
+        text = tag_text(value)
+    except BadArguments as error:
+        raise BadOption(f"Tag {name!r}: {error}") from None
+    if text is None:
+        raise BadOption(f'The filter on tag {name!r} is None. Pass a value, or "*" for any value.')
+    return TagFilter.parse(name, text)
+
+
+def _time(name: str, given: object) -> int | None:
+    """Return a `Moment` in ms since 1970."""
+    match given:
+        case None:
+            return None
+        case dt.datetime() if given.utcoffset() is not None:
+            return (given - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
+        case dt.timedelta() if given >= dt.timedelta():
+            return now_ms() - given // dt.timedelta(milliseconds=1)
+        case int() | float() if not isinstance(given, bool) and 0 <= given < _TIMESTAMP:
+            return now_ms() - int(given * 1000)
+    raise BadOption(
+        f"{name}={given!r:.80}: must be a datetime with a time zone, or an age as seconds or a timedelta."
+    )

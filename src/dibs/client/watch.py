@@ -1,0 +1,167 @@
+"""`job.watch()`: one thread per app polls the ledger for all watchers together.
+
+A watcher is registered only while it waits for its next value, so one that is abandoned needs no cleanup.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol, Self
+
+from dibs.brokers.contract import Broker
+from dibs.ledger.life import ENDED, JobInfo
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+#: Seconds between two polls: for up to `_FEW` watchers, and for more.
+_SHORT_INTERVAL, _INTERVAL = 0.25, 1.0
+_FEW = 10
+#: Seconds by which a ledger that is not exact may lag behind.
+LAG = 2.0
+
+
+class _App(Protocol):
+    @property
+    def broker(self) -> Broker: ...
+
+
+class Watcher:
+    """Iterates over the states of one job, with `for` or `async for`. See `Job.watch`."""
+
+    def __init__(self, app: _App, job_id: str, unknown: Callable[[], Exception]) -> None:
+        self._app = app
+        self._id = job_id
+        self._unknown = unknown
+        self._last: JobInfo | None = None
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __aiter__(self) -> Self:
+        return self
+
+    def __next__(self) -> JobInfo:
+        if (future := self._ask()) is None:
+            raise StopIteration
+        try:
+            return self._take(future.result())
+        finally:
+            future.cancel()  # after Ctrl-C or a time limit
+
+    async def __anext__(self) -> JobInfo:
+        import asyncio  # noqa: PLC0415 -- keeps `import dibs` light
+
+        if (future := self._ask()) is None:
+            raise StopAsyncIteration
+        return self._take(await asyncio.wrap_future(future))
+
+    def _ask(self) -> Future[JobInfo | None] | None:
+        if self._last is not None and self._last.status in ENDED:
+            return None
+        request = _Request(self._id, self._last)
+        _POLLER.submit(self._app, request)
+        return request.future
+
+    def _take(self, info: JobInfo | None) -> JobInfo:
+        if info is None:
+            raise self._unknown()
+        self._last = info
+        return info
+
+
+class _Request:
+    """The wait for a job's next state."""
+
+    def __init__(self, job_id: str, last: JobInfo | None) -> None:
+        from concurrent.futures import Future  # noqa: PLC0415 -- keeps `import dibs` light
+
+        self.id = job_id
+        self.future: Future[JobInfo | None] = Future()
+        #: The first value does not wait for the next poll.
+        self.is_urgent = last is None
+        self._last = last
+        self._doubted_since: float | None = None
+
+    def offer(self, info: JobInfo | None, *, lag: float) -> None:
+        """Resolve the future if the job has changed."""
+        if lag and self._is_doubtful(info):
+            self._doubted_since = self._doubted_since or time.monotonic()
+            if time.monotonic() - self._doubted_since < lag:
+                return
+        self._doubted_since = None
+        has_changed = info is None or self._last is None or _state(info) != _state(self._last)
+        if has_changed and self.future.set_running_or_notify_cancel():
+            self.future.set_result(info)
+
+    def _is_doubtful(self, info: JobInfo | None) -> bool:
+        """Tell whether a late record may explain this: a new job looks unknown, and a finished one looks ready."""
+        last = self._last
+        if info is None or last is None:
+            return info is None
+        return (last.status, info.status) == ("running", "ready") and info.attempt <= last.attempt
+
+
+def _state(info: JobInfo) -> object:
+    return info.status, info.attempt, info.progress
+
+
+class _Poller:
+    """The open requests of this process. An app has a thread for as long as it has an entry here."""
+
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._changed = threading.Condition()
+        self._requests: dict[_App, list[_Request]] = {}
+
+    def submit(self, app: _App, request: _Request) -> None:
+        """Poll for this request until its future is resolved or cancelled."""
+        with self._changed:
+            if app not in self._requests:
+                threading.Thread(target=self._run, args=(app,), name="dibs-watch", daemon=True).start()
+            self._requests.setdefault(app, []).append(request)
+            if request.is_urgent:
+                self._changed.notify_all()
+
+    def _run(self, app: _App) -> None:
+        next_poll = time.monotonic() + _SHORT_INTERVAL
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._urgent(app), next_poll - time.monotonic())
+                requests = self._requests[app] = [each for each in self._requests[app] if not each.future.done()]
+                if not requests:
+                    del self._requests[app]
+                    return
+                is_due = time.monotonic() >= next_poll
+                batch = list(requests) if is_due else self._urgent(app)
+            _poll(app, batch)
+            if is_due:
+                next_poll = time.monotonic() + (_SHORT_INTERVAL if len(batch) <= _FEW else _INTERVAL)
+
+    def _urgent(self, app: _App) -> list[_Request]:
+        return [each for each in self._requests[app] if each.is_urgent]
+
+
+def _poll(app: _App, requests: Sequence[_Request]) -> None:
+    for request in requests:
+        request.is_urgent = False
+    try:
+        broker = app.broker
+        lag = 0.0 if broker.capabilities.is_ledger_exact else LAG
+        found = broker.ledger.find({request.id for request in requests})
+    except Exception as error:  # noqa: BLE001 -- each watcher raises it
+        for request in requests:
+            if request.future.set_running_or_notify_cancel():
+                request.future.set_exception(error)
+        return
+    for request in requests:
+        request.offer(found.get(request.id), lag=lag)
+
+
+_POLLER = _Poller()

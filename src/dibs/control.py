@@ -1,0 +1,190 @@
+"""`app.control`: the operator's commands as Python calls. The command line and the dashboard use them too."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Literal, Protocol, TypeVar, Unpack
+
+from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
+from dibs.errors import BadOption, BrokerBusy, LedgerUnavailable, UnknownQueue
+from dibs.ledger.snapshot import Snapshot
+from dibs.model.names import check_queue_name
+from dibs.model.selection import EVERY, Selection
+from dibs.outcome import DeadLetter
+from dibs.process.threads import in_thread
+
+T = TypeVar("T")
+
+
+class _App(Protocol):
+    @property
+    def broker(self) -> Broker: ...
+    @property
+    def queue_names(self) -> frozenset[str]: ...
+
+
+class Control:
+    """Inspects and changes queues, workers and dead letters. Use it as `app.control`.
+
+    Every method can raise `BrokerError`. Each has an async form whose name begins with "a".
+    """
+
+    def __init__(self, app: _App) -> None:
+        self._app = app
+
+    def queues(self, *names: str, workers: Collection[Snapshot] | None = None) -> list[QueueInfo]:
+        """Return the queues with their counts, sorted by name.
+
+        Args:
+            names: more queues to look for. RabbitMQ cannot list queues, so dibs counts those of the app and of the
+                workers. If the app has none, dibs takes the names from the ledger.
+            workers: the result of `workers()`, if you have it. This saves asking the workers again.
+        """
+        broker = self._app.broker
+        wanted = known_queues(broker, self._app.queue_names.union(check_text("queue", name) for name in names))
+        if workers is None:
+            try:
+                workers = self.workers()
+            except (BrokerBusy, LedgerUnavailable):  # the broker's own count of consumers is used
+                workers = []
+        return attended(broker.queues(wanted.union(*(worker.queues for worker in workers))), workers)
+
+    def workers(self) -> list[Snapshot]:
+        """Return the latest report of each live worker, sorted by name."""
+        return self._app.broker.ledger.workers()
+
+    def dead(
+        self,
+        *ids: str | Iterable[str],
+        limit: int | None = 50,
+        after: str | None = None,
+        **filters: Unpack[DeadFilters],
+    ) -> list[DeadLetter]:
+        """Return the dead letters that match all filters, oldest first. Each has its whole message, even if private.
+
+        Args:
+            ids: job ids, or lists of them.
+            limit: the most letters to return; None for all.
+            after: the id of the last letter of the previous call. Requires `queue`.
+            filters: `queue`, `task`, `tags` and `reason` as in `app.jobs`. `older` and `newer` (or `since`) refer to
+                the time of death, and take an aware datetime or an age as seconds or a timedelta.
+
+        Raises:
+            BadOption: an id or a filter is invalid.
+            UnknownQueue: `queue` does not exist.
+        """
+        selection, queue = select_dead(ids, filters), filters.get("queue")
+        if limit is not None:
+            check_limit(limit)
+        if after is not None:
+            check_text("after", after)
+            if queue is None:
+                raise BadOption("after= continues the list of one queue. Pass queue= too.")
+        most = min(limit or sys.maxsize, sys.maxsize)
+        pages = self._in_each(queue, lambda name: self._app.broker.dead(name, selection, limit=most, after=after))
+        if queue is not None:
+            return pages[0]  # in the broker's order, on which `after` relies
+        return sorted((letter for page in pages for letter in page), key=lambda letter: letter.died or 0)[:most]
+
+    def replay(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+        """Requeue dead letters with the same id and attempt 1, and return their number.
+
+        Args:
+            ids, filters: as in `dead`.
+            all: True selects every dead letter.
+
+        Raises:
+            BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
+            UnknownQueue: `queue` does not exist.
+        """
+        selection = _select_strictly(ids, filters, is_all=all)
+        return sum(self._in_each(filters.get("queue"), lambda name: self._app.broker.replay(name, selection)))
+
+    def drop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+        """Delete dead letters permanently, and return their number. Arguments and errors are those of `replay`."""
+        selection = _select_strictly(ids, filters, is_all=all)
+        return sum(self._in_each(filters.get("queue"), lambda name: self._app.broker.drop(name, selection)))
+
+    def pause(self, queue: str) -> None:
+        """Stop all workers from starting jobs of this queue. Running jobs finish. The pause survives restarts."""
+        self._app.broker.pause(check_queue_name(queue))
+
+    def resume(self, queue: str) -> None:
+        """End the pause of this queue, if it is paused."""
+        self._app.broker.resume(check_queue_name(queue))
+
+    def purge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
+        """Delete the ready or the delayed jobs of a queue, and return their number.
+
+        Raises:
+            UnknownQueue: the queue does not exist.
+            UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
+        """
+        if check_text("state", state) not in {"ready", "delayed"}:
+            raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
+        return self._app.broker.purge(check_text("queue", queue), state=state)
+
+    async def aqueues(self, *names: str, workers: Collection[Snapshot] | None = None) -> list[QueueInfo]:
+        """Call `queues` without blocking the event loop."""
+        return await in_thread(self.queues, *names, workers=workers)
+
+    async def aworkers(self) -> list[Snapshot]:
+        """Call `workers` without blocking the event loop."""
+        return await in_thread(self.workers)
+
+    async def adead(
+        self,
+        *ids: str | Iterable[str],
+        limit: int | None = 50,
+        after: str | None = None,
+        **filters: Unpack[DeadFilters],
+    ) -> list[DeadLetter]:
+        """Call `dead` without blocking the event loop."""
+        return await in_thread(self.dead, *ids, limit=limit, after=after, **filters)
+
+    async def areplay(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+        """Call `replay` without blocking the event loop."""
+        return await in_thread(self.replay, *ids, all=all, **filters)
+
+    async def adrop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+        """Call `drop` without blocking the event loop."""
+        return await in_thread(self.drop, *ids, all=all, **filters)
+
+    async def apause(self, queue: str) -> None:
+        """Call `pause` without blocking the event loop."""
+        await in_thread(self.pause, queue)
+
+    async def aresume(self, queue: str) -> None:
+        """Call `resume` without blocking the event loop."""
+        await in_thread(self.resume, queue)
+
+    async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
+        """Call `purge` without blocking the event loop."""
+        return await in_thread(self.purge, queue, state)
+
+    def _in_each(self, queue: str | None, call: Callable[[str], T]) -> list[T]:
+        """Return the result of `call` for this queue, or for each queue of which `app.jobs` can list jobs."""
+        if queue is not None:
+            return [call(queue)]
+        broker = self._app.broker
+        results = []
+        for info in broker.queues(self._app.queue_names | known_queues(broker, ())):
+            with suppress(UnknownQueue):  # deleted just now, or another program's queue without dead letters
+                results.append(call(info.name))
+        return results
+
+
+def _select_strictly(ids: Collection[str | Iterable[str]], filters: DeadFilters, *, is_all: object) -> Selection:
+    """Return the selection for a change. An unset variable in the caller's code must never widen it."""
+    selection = select_dead(ids, filters)
+    for name, value in filters.items():
+        if value is None or (name in {"queue", "task", "tags"} and not value):
+            raise BadOption(f"{name}={value!r}: a filter must have a value. Nothing was changed.")
+    if not (ids or filters or is_all is True):
+        raise BadOption("Pass job ids or a filter, or all=True for every dead letter. Nothing was changed.")
+    if is_all and selection != EVERY:
+        raise BadOption("all=True cannot be combined with ids, or with filters other than queue=.")
+    return selection
