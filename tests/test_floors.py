@@ -30,6 +30,7 @@ FLOORS = {
     "dibs.brokers": 3,
     "dibs.metrics": 3,
     "dibs.job": 3,
+    "dibs.control": 3,
     "dibs.client": 3,
     "dibs.task": 3,
     "dibs.listener": 3,

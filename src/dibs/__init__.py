@@ -1,6 +1,8 @@
 """dibs: a work queue for Python that keeps its promises."""
 
 from dibs.app import Dibs
+from dibs.brokers.contract import QueueInfo
+from dibs.control import Control
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
     AccessRefused,
@@ -33,13 +35,15 @@ from dibs.errors import (
     UsageError,
 )
 from dibs.job import Job, Prepared
-from dibs.ledger.life import JobInfo, Progress, RunInfo
+from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
+from dibs.ledger.snapshot import Snapshot
 from dibs.model.backoff import Backoff
 from dibs.model.message import Message
 from dibs.outcome import (
     Bury,
     Cancelled,
     Dead,
+    DeadLetter,
     Done,
     JobCancelled,
     JobTimeout,
@@ -69,9 +73,11 @@ __all__ = [
     "BrokerUnavailable",
     "Bury",
     "Cancelled",
+    "Control",
     "Cron",
     "CurrentJob",
     "Dead",
+    "DeadLetter",
     "Dibs",
     "DibsError",
     "Done",
@@ -87,8 +93,10 @@ __all__ = [
     "Message",
     "MessageTooLarge",
     "Outcome",
+    "Page",
     "Prepared",
     "Progress",
+    "QueueInfo",
     "QueueMismatch",
     "ReceiptLost",
     "Released",
@@ -100,6 +108,7 @@ __all__ = [
     "RetryIn",
     "Run",
     "RunInfo",
+    "Snapshot",
     "StoreGone",
     "StoreUnusable",
     "Task",

@@ -8,22 +8,26 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 import msgspec
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import Connection
 from dibs.client.queues import Queues, QueueType
+from dibs.client.search import JobFilters, find_jobs
+from dibs.control import Control
 from dibs.current import ON_ENQUEUE
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.functions.module import find_app
 from dibs.job import Job, Prepared, messages_of
+from dibs.ledger.life import Page
 from dibs.listener import Listener, make_listener
 from dibs.model import codec, limits
 from dibs.model.backoff import Backoff
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
+from dibs.process.threads import in_thread
 from dibs.task import AnyTask, ErrorKinds, Options, Policy, Task, TaskDecorator, make_task
 from dibs.text import habits, notices
 from dibs.text.commands import command
@@ -291,6 +295,46 @@ class Dibs:
             BadName: the id is empty, over 200 bytes or has control characters.
         """
         return Job(check_id(id), self)
+
+    def jobs(
+        self,
+        *,
+        limit: int = 50,
+        after: str | None = None,
+        timeout: float | None = None,
+        **filters: Unpack[JobFilters],
+    ) -> Page:
+        """Return a page of the jobs that match all filters, newest first.
+
+        Args:
+            limit: the most jobs to return.
+            after: `next` of the previous page, with the same filters.
+            timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
+            filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `tags` (a dict;
+                a value that ends in `*` is a prefix) and `since` (enqueued, started or ended since an aware datetime,
+                or within an age as seconds or a timedelta).
+
+        Raises:
+            BadOption: a filter, the limit or the cursor is invalid.
+            BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
+        """
+        return find_jobs(self.broker.ledger, filters, limit=limit, after=after, timeout=timeout)
+
+    async def ajobs(
+        self,
+        *,
+        limit: int = 50,
+        after: str | None = None,
+        timeout: float | None = None,
+        **filters: Unpack[JobFilters],
+    ) -> Page:
+        """Call `jobs` without blocking the event loop."""
+        return await in_thread(self.jobs, limit=limit, after=after, timeout=timeout, **filters)
+
+    @property
+    def control(self) -> Control:
+        """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
+        return Control(self)
 
     # What a worker asks
 

@@ -11,7 +11,7 @@ from typing import Any, Literal
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.model.message import LONGEST_DELAY, Message
+from dibs.model.message import LONGEST_DELAY, Message, to_datetime
 
 #: Why a message was set aside. `crashed` and `expired` are dibs' judgement, `buried` the task's own.
 Reason = Literal[
@@ -136,6 +136,31 @@ class DeadLetter(msgspec.Struct, frozen=True, kw_only=True):
     died: int | None
     #: The worker that set it aside (`host:pid`), where it said so.
     worker: str | None = None
+
+    @property
+    def id(self) -> str:
+        """The job's id."""
+        return self.message.id
+
+    @property
+    def task(self) -> str | None:
+        """The task's name; None for a plain message."""
+        return self.message.task
+
+    @property
+    def queue(self) -> str:
+        """The queue in which the job died."""
+        return self.message.queue
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """The job's tags. Those of a private job are only in `message`."""
+        return {} if self.message.is_private else self.message.tags
+
+    @property
+    def died_at(self) -> dt.datetime | None:
+        """`died` as an aware datetime."""
+        return to_datetime(self.died)
 
 
 #: A dead letter's task, reason, error and time of death. A plain tuple, because a summary reads very many.

@@ -20,7 +20,7 @@ import pytest
 
 from dibs.brokers.sqlite import SqliteBroker
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
-from dibs.ledger.tables import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.message import Message
 from tests.crash.conftest import Stage
 from tests.rooted import as_root

@@ -6,6 +6,7 @@ neither how a broker stores it nor how a task reads its body.
 
 from __future__ import annotations
 
+import datetime as dt
 import functools
 import os
 import time
@@ -127,6 +128,11 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
 def now_ms() -> int:
     """Return the time in ms since 1970, the form in which stores keep times."""
     return time.time_ns() // 1_000_000
+
+
+def to_datetime(ms: int | None) -> dt.datetime | None:
+    """Return a stored time as an aware datetime in UTC."""
+    return None if ms is None else dt.datetime.fromtimestamp(ms / 1000, dt.UTC)
 
 
 class _Ids:

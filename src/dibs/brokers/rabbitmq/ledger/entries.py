@@ -16,7 +16,10 @@ from typing import assert_never
 import msgspec
 
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, body_note
+from dibs.model.codec import ENCODER
+from dibs.model.headers import TAGS, user_headers
 from dibs.model.message import Message, now_ms
+from dibs.model.selection import visible_tags
 from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn, Run
 
 
@@ -38,6 +41,8 @@ class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
     content_type: str | None = None
     #: Why the body is not here.
     note: str | None = None
+    #: As JSON: the tags, and the headers that `JobInfo` shows.
+    headers: str | None = None
 
 
 class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -71,6 +76,8 @@ class Ended(msgspec.Struct, frozen=True, tag=1, array_like=True):
     log: list[str] = []
     #: Which run comes again, after "retry"; None: the one behind this one.
     again: int | None = None
+    #: As in `Enqueued`, but only the tags. A worker may have added them.
+    headers: str | None = None
 
     @property
     def is_final(self) -> bool:
@@ -250,6 +257,7 @@ def enqueued(message: Message) -> Enqueued:
         body,
         message.content_type,
         note,
+        _visible_headers(message) if message.headers else None,
     )
 
 
@@ -271,13 +279,14 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: 
     """
     run, crashes, due, next_attempt = outcome.run, message.crashes, None, None
     result = note = reason = error = None
+    latest = message
     match outcome:
         case Done():
             word, result, note = "done", outcome.result, outcome.note
         case Cancelled():
             word = "cancelled"
         case RetryIn(delay=delay, message=again):
-            word, error, crashes = "retry", again.error, again.crashes
+            word, error, crashes, latest = "retry", again.error, again.crashes, again
             due, next_attempt = at + round(delay * 1000) if delay > 0 else None, again.attempt
         case Dead():
             word, reason, error = "dead", outcome.reason, outcome.error
@@ -308,4 +317,17 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: 
         due,
         [] if run is None or message.is_private else run.log,
         next_attempt,
+        _tags_header(latest) if latest.headers else None,
     )
+
+
+def _visible_headers(message: Message) -> str | None:
+    if message.task is not None and not message.is_private and (headers := user_headers(message.headers)):
+        data = ENCODER.encode(headers | {TAGS: message.tags})
+        if len(data) <= BODY_BYTES:
+            return data.decode()
+    return _tags_header(message)
+
+
+def _tags_header(message: Message) -> str | None:
+    return ENCODER.encode({TAGS: tags}).decode() if (tags := visible_tags(message)) else None

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.channel import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken, digest_of
-from dibs.brokers.rabbitmq.ledger.indexfile import Claim, identity_of, path_of, remove
+from dibs.brokers.rabbitmq.ledger.indexfile import VERSION, Claim, identity_of, path_of, remove
 from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerUnavailable, LedgerUnavailable
@@ -210,7 +210,8 @@ class Follower:
             return self._index.next
         try:
             with contextlib.closing(_look(self.path)) as connection:
-                return int(connection.execute("SELECT next FROM dibs_index").fetchone()[0])
+                version, place = connection.execute("SELECT version, next FROM dibs_index").fetchone()
+                return int(place) if version == VERSION else 0  # another version's index is taken over
         except (sqlite3.Error, TypeError):
             return 0  # who writes it has not made it yet
 

@@ -9,7 +9,10 @@ A replay resets the state and keeps the runs.
 
 from __future__ import annotations
 
+import msgspec
+
 from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Enqueued, Interrupted, Noted
+from dibs.ledger.tags import read_headers
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
 #: States as the tables number them.
@@ -32,7 +35,7 @@ _EVER = 2**62
 
 
 class Account:
-    """What is known of one job. The fields up to `body` are columns of `dibs_jobs`, in this order."""
+    """What is known of one job. `rows.COLUMNS` lists the fields that are stored in `dibs_jobs`."""
 
     __slots__ = (
         "attempt",
@@ -51,7 +54,9 @@ class Account:
         "forget_runs_before",
         "had_begun",
         "has_beside",
+        "headers",
         "id",
+        "indexed_headers",
         "is_anew",
         "is_private",
         "keep",
@@ -92,6 +97,9 @@ class Account:
         self.worker: str | None = None
         self.task: str | None = None
         self.content_type: str | None = None
+        #: As JSON: now, and when its tags were last indexed.
+        self.headers: str | None = None
+        self.indexed_headers: str | None = None
         self.error: str | None = None
         self.reason: str | None = None
         self.death_error: str | None = None
@@ -154,6 +162,8 @@ class Account:
         self.keep = entry.keep
         self.is_private = int(entry.is_private)
         self.content_type = entry.content_type
+        if entry.headers:
+            self.headers = _merged(entry.headers, self.headers)
         self.body = entry.body or b""
         if self.note is None:
             self.note = entry.note
@@ -164,6 +174,8 @@ class Account:
         """Take in that a run of it ended, or that it did without one."""
         if not self._is_of_a_run_of_this_life(entry):
             return
+        if entry.headers:
+            self.headers = _merged(self.headers, entry.headers)
         if entry.at < self.replayed:
             self._add_run(entry)
             return
@@ -266,7 +278,7 @@ class Account:
             self._begin(said * 1000)
             self._forget_runs_before(_EVER)
             self._forget_ends_before(_EVER)
-            self.enqueued = self.due = self.expires = None
+            self.enqueued = self.due = self.expires = self.headers = None
             self.priority, self.body, self.content_type, self.note = DEFAULT_PRIORITY, b"", None, None
         return said >= known
 
@@ -362,3 +374,10 @@ class Account:
 
 def _second(at: int | None) -> int:
     return 0 if at is None else at // 1000 * 1000
+
+
+def _merged(earlier: str | None, later: str | None) -> str | None:
+    """Return the union of two sets of headers in JSON. The later ones win."""
+    if earlier is None or later is None or earlier == later:
+        return later or earlier
+    return msgspec.json.encode(read_headers(earlier) | read_headers(later)).decode()

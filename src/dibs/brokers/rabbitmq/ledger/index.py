@@ -18,8 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.ledger import entries, lostruns, rows
-from dibs.brokers.rabbitmq.ledger import indexfile as place
+from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, rows
 from dibs.brokers.rabbitmq.ledger import statistics as counting
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
@@ -37,13 +36,12 @@ from dibs.brokers.rabbitmq.ledger.entries import (
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, Account
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
-from dibs.ledger import forgetting, tables
+from dibs.ledger import forgetting, schema, tags
+from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: The form of the tables that only an index has.
-_VERSION = 3
 #: How many jobs that are told no more are remembered, so that late words of them don't bring them back.
 _MOST_GONE = 200_000
 #: So many jobs are forgotten at a time, after so many entries at the least.
@@ -71,11 +69,11 @@ _TABLES = (
     "CREATE INDEX dibs_index_tasks ON dibs_jobs (task)",
 )
 # All are served by the index of the ids, or the primary key.
-_LOAD = f"SELECT {COLUMNS}, seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"  # noqa: S608
+_LOAD = f"SELECT id, seq, {', '.join(COLUMNS)} FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"  # noqa: S608
 _LOAD_BESIDE = "SELECT id, gone, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
-_INSERT = f"INSERT INTO dibs_jobs ({COLUMNS}, suspect) VALUES ({', '.join('?' * 22)}, 0)"  # noqa: S608
+_INSERT = schema.insert_into("dibs_jobs", ("id", "suspect", *COLUMNS))
 # Without the id: SQLite would write its index anew.
-_UPDATE = f"UPDATE dibs_jobs SET ({COLUMNS[4:]}) = ({', '.join('?' * 21)}) WHERE seq = ?"  # noqa: S608
+_UPDATE = f"UPDATE dibs_jobs SET {', '.join(f'{name} = ?' for name in COLUMNS)} WHERE seq = ?"  # noqa: S608
 _DELETE = "DELETE FROM dibs_jobs WHERE seq = ?"
 _PUT_BESIDE = "INSERT OR REPLACE INTO dibs_index_beside (id, gone, data) VALUES (?, ?, ?)"
 _DELETE_BESIDE = "DELETE FROM dibs_index_beside WHERE id = ?"
@@ -139,22 +137,24 @@ class Index:
             self._open()
         except (sqlite3.DatabaseError, _Unusable) as error:
             if path.exists():
-                place.refuse_other(path)
+                indexfile.refuse_other(path)
                 _log.info("The index of the ledger can't be used, and is made anew. path=%s error=%s", path, error)
             self.make_anew()
 
     def make_anew(self) -> None:
         """Begin with an empty one."""
         self.close()
-        place.remove(self.path)
+        indexfile.remove(self.path)
         os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600))
-        self._connection = place.connect(self.path)
+        self._connection = indexfile.connect(self.path)
         self._connection.execute("PRAGMA journal_mode = WAL")
         with self._transaction():
-            tables.create(self._connection)
+            schema.create(self._connection)
             for statement in _TABLES:
                 self._connection.execute(statement)
-            self._connection.execute("INSERT INTO dibs_index VALUES (?, ?, 0, NULL)", (_VERSION, self._stream))
+            self._connection.execute(
+                "INSERT INTO dibs_index VALUES (?, ?, 0, NULL)", (indexfile.VERSION, self._stream)
+            )
         self._prepare()
 
     def apply(self, batch: list[tuple[int, bytes]]) -> None:
@@ -187,11 +187,12 @@ class Index:
     def _open(self) -> None:
         if not self.path.exists():
             raise _Unusable("there is none")
-        self._connection = place.connect(self.path)
+        self._connection = indexfile.connect(self.path)
         row = self._connection.execute("SELECT version, stream, next, digest FROM dibs_index").fetchone()
-        version = self._connection.execute("SELECT version FROM dibs_meta").fetchone()
-        if row is None or row[:2] != (_VERSION, self._stream) or version != (tables.SCHEMA_VERSION,):
-            raise _Unusable(f"it is {row and row[:2]} of tables {version}, not {(_VERSION, self._stream)}")
+        version = schema.read_version(self._connection)
+        if row is None or row[:2] != (indexfile.VERSION, self._stream) or version != schema.SCHEMA_VERSION:
+            raise _Unusable(f"it is {row and row[:2]} of tables {version}, not {(indexfile.VERSION, self._stream)}")
+        schema.extend(self._connection)
         self._prepare()
 
     def _prepare(self) -> None:
@@ -294,20 +295,20 @@ class Index:
         """Return the accounts of these jobs, new ones among them."""
         named = json.dumps(list(ids))
         books: dict[str, Account] = {}
-        for row in self._connection.execute(_LOAD, (named,)):
-            books[row[0]] = rows.from_columns(row, row[22])
+        for job_id, seq, *values in self._connection.execute(_LOAD, (named,)):
+            books[job_id] = rows.from_columns(job_id, values, seq)
         if self._has_beside:
             for job_id, _, data in self._connection.execute(_LOAD_BESIDE, (named,)):
                 beside = rows.DECODER.decode(data)
                 if beside.columns is not None:
-                    books[job_id] = rows.from_columns(beside.columns, None)
+                    books[job_id] = rows.from_columns(job_id, beside.columns, None)
                 rows.add_beside(books.setdefault(job_id, Account(job_id)), beside)
         for job_id in ids:
             if job_id not in books:
                 books[job_id] = Account(job_id)
         return books
 
-    def _store(self, accounts: Iterable[Account], now: int) -> None:
+    def _store(self, accounts: Collection[Account], now: int) -> None:
         inserted, updated, deleted = [], [], []
         beside: list[tuple[str, int | None, bytes]] = []
         plain: list[tuple[str]] = []
@@ -333,9 +334,9 @@ class Index:
             if not is_gone:
                 row = rows.to_columns(account, now)
                 if account.seq is None:
-                    inserted.append(row)
+                    inserted.append((account.id, False, *row))
                 else:
-                    updated.append((*row[1:], account.seq))
+                    updated.append((*row, account.seq))
         many = self._connection.executemany
         many(_DELETE, deleted)
         many(_UPDATE, updated)
@@ -344,8 +345,18 @@ class Index:
             many(_PUT_BESIDE, beside)
             many(_DELETE_BESIDE, plain)
             self._has_beside = True
+        gone = {job_id for job_id, number, _ in beside if number is not None}
+        self._store_tags(accounts, gone)
         if noted or deleted:
-            self._store_lives(noted, {row[0] for row in beside if row[1] is not None})
+            self._store_lives(noted, gone)
+
+    def _store_tags(self, accounts: Iterable[Account], gone: Collection[str]) -> None:
+        changed = {}
+        for account in accounts:
+            headers = None if account.id in gone else account.headers
+            if headers != account.indexed_headers:
+                changed[account.id] = read_tags(tags.read_headers(headers))
+        tags.store(self._connection, changed)
 
     def _store_lives(self, accounts: Collection[Account], gone: Collection[str]) -> None:
         """Store runs, progress and logs."""

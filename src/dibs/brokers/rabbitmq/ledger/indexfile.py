@@ -14,6 +14,8 @@ from pathlib import Path
 from dibs.model.url import Address
 from dibs.text.escaping import trimmed
 
+#: The format of an index. Each has its own default path, so that two versions of dibs do not rebuild it in turns.
+VERSION = 4
 #: Seconds to wait for another writer.
 _BUSY = 2.0
 _TABLES = "SELECT name FROM sqlite_master WHERE type = 'table'"
@@ -29,7 +31,7 @@ def path_of(address: Address, stream: str) -> Path:
     where = identity_of(address, stream)
     digest = hashlib.blake2b(where.encode(), digest_size=6).hexdigest()
     readable = re.sub(r"[^\w.-]+", "-", f"{address.hosts[0][0]}-{address.path or ''}-{stream}").strip("-")[:80]
-    return root / "dibs" / f"{readable}-{digest}.db"
+    return root / "dibs" / f"{readable}-{digest}-v{VERSION}.db"
 
 
 def identity_of(address: Address, stream: str) -> str:

@@ -117,6 +117,13 @@ class RabbitLedger:
         running = _running(told)[0].get(id)
         return found if running is None else _as_running(found, *running)
 
+    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+        """Return the known jobs among these. See `Ledger.find`."""
+        running, _ = _running(self._replies().call_roll(self._timeout))
+        self.refresh()  # afterwards, so that a job that a worker no longer reports has most likely ended here
+        found = self._follower().ask(lambda connection: tables.find(connection, ids))
+        return {job.id: _as_running(job, *running[job.id]) if job.id in running else job for job in found}
+
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of jobs. See `Ledger.jobs`.
 
@@ -129,15 +136,16 @@ class RabbitLedger:
         told_by_workers = self._replies().call_roll(self._timeout)  # they answer while the index is brought up to now
         self.refresh()
         running, no_workers = _running(told_by_workers)
-        if statuses == _RUNNING:
-            found = ask(lambda connection: [tables.job(connection, job_id) for job_id in running])
-            return msgspec.structs.replace(_only_running(selection, running, found, limit), no_workers=no_workers)
         wanted = selection
-        if statuses is not None and "running" in statuses:  # they stand among those that wait
+        if statuses == _RUNNING:  # only the workers know their start, so `since` is applied below
+            wanted = msgspec.structs.replace(selection, statuses=_WAITING, ids=frozenset(running), since=None)
+        elif statuses is not None and "running" in statuses:  # they stand among those that wait
             wanted = msgspec.structs.replace(selection, statuses=statuses - _RUNNING | _WAITING)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
         told = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
         kept = [job for job in told if statuses is None or job.status in statuses]
+        if statuses == _RUNNING and selection.since is not None:
+            kept = [job for job in kept if max(job.enqueued or 0, job.started or 0) >= selection.since]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
 
     def queues(self) -> frozenset[str]:
@@ -324,24 +332,3 @@ def _as_running(job: JobInfo, running: Running, worker: Snapshot) -> JobInfo:
         worker=worker.worker,
         progress=job.progress if running.progress is None else running.progress,
     )
-
-
-def _only_running(
-    selection: JobSelection,
-    running: dict[str, tuple[Running, Snapshot]],
-    jobs: list[JobInfo | None],
-    limit: int,
-) -> Page:
-    """Return those that run, and fit. Those whose beginning is not recorded yet are left out."""
-    told = [_as_running(job, *running[job.id]) for job in jobs if job is not None]
-    fitting = [
-        msgspec.structs.replace(job, body=None, result=None, note=None, runs=[], log=[])
-        for job in told
-        if job.status == "running"
-        and selection.queue in {None, job.queue}
-        and selection.task in {None, job.task}
-        and selection.reason is None
-        and (selection.since is None or max(job.enqueued or 0, job.started or 0) >= selection.since)
-    ]
-    fitting.sort(key=lambda job: (job.enqueued or 0, job.id), reverse=True)
-    return Page(fitting[:limit], None)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -9,11 +11,13 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Account, Beginning
 
-#: Those of `dibs_jobs` that an index fills, in the order of `to_columns`.
+#: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
 COLUMNS = (
-    "id, queue, priority, due, expires, attempt, crashes, enqueued, keep, private, started, ended, worker, task, "
-    "content_type, error, reason, death_error, note, result, body, state"
-)
+    "state", "queue", "priority", "due", "expires", "attempt", "crashes", "enqueued", "keep", "private", "started",
+    "ended", "worker", "task", "content_type", "headers", "error", "reason", "death_error", "note", "result", "body",
+)  # fmt: skip
+_ATTRIBUTES = tuple("is_private" if name == "private" else name for name in COLUMNS)
+_all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
 
 
 class Beside(msgspec.Struct, frozen=True, array_like=True):
@@ -35,32 +39,11 @@ _ENCODER = msgspec.msgpack.Encoder()
 DECODER = msgspec.msgpack.Decoder(Beside)
 
 
-def from_columns(row: tuple[Any, ...], seq: int | None) -> Account:
-    account = Account(str(row[0]))
-    (
-        account.id,
-        account.queue,
-        account.priority,
-        account.due,
-        account.expires,
-        account.attempt,
-        account.crashes,
-        account.enqueued,
-        account.keep,
-        account.is_private,
-        account.started,
-        account.ended,
-        account.worker,
-        account.task,
-        account.content_type,
-        account.error,
-        account.reason,
-        account.death_error,
-        account.note,
-        account.result,
-        account.body,
-        account.state,
-    ) = row[:22]
+def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> Account:
+    account = Account(job_id)
+    for name, value in zip(_ATTRIBUTES, values, strict=True):
+        setattr(account, name, value)
+    account.indexed_headers = None if seq is None else account.headers
     if account.state == DELAYED:
         account.state = READY
     account.seq = seq
@@ -69,30 +52,7 @@ def from_columns(row: tuple[Any, ...], seq: int | None) -> Account:
 
 def to_columns(a: Account, now: int) -> tuple[str | int | bytes | None, ...]:
     state = DELAYED if a.state == READY and a.due is not None and a.due > now else a.state
-    return (
-        a.id,
-        a.queue,
-        a.priority,
-        a.due,
-        a.expires,
-        a.attempt,
-        a.crashes,
-        a.enqueued,
-        a.keep,
-        a.is_private,
-        a.started,
-        a.ended,
-        a.worker,
-        a.task,
-        a.content_type,
-        a.error,
-        a.reason,
-        a.death_error,
-        a.note,
-        a.result,
-        a.body,
-        state,
-    )
+    return (state, *_all_but_state(a))
 
 
 def add_beside(account: Account, beside: Beside) -> None:
@@ -110,6 +70,7 @@ def to_beside(account: Account, *, is_gone: bool) -> bytes:
         columns = to_columns(account, 2**62)
         if account.state in {DONE, CANCELLED}:  # for good, so only its times are of use
             account.body, account.result, account.error, account.death_error = b"", None, None, None
+            account.headers = None
             columns = to_columns(account, 2**62)
     return _ENCODER.encode(
         Beside(
