@@ -4,7 +4,7 @@ Start three workers, each in a terminal of its own, all in the same directory:
 
     dibs worker examples/tutorial.py -p 1
 
-and hand them work from a fourth. A dot is a second of work:
+and send them work from a fourth. A dot is a second of work:
 
     dibs send task_queue "Pune........" "Delhi..." "Agra."
 

@@ -1,72 +1,77 @@
-"""The manual agrees with the product."""
+"""The manual is complete, current, short and readable on a code host. Sphinx checks its links to headings."""
 
-import argparse
 import re
-from collections.abc import Iterator
 
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.cli.main import _parser
-from tests.docs.reader import DOCS, ROOT
+from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, name_of
+from tools import reference
 
 
-def commands() -> Iterator[tuple[str, argparse.ArgumentParser]]:
-    """Yield each command and verb with its parser."""
-    waiting = [("dibs", _parser())]
-    while waiting:
-        name, parser = waiting.pop()
-        yield name, parser
-        for action in parser._actions:
-            if isinstance(action, argparse._SubParsersAction):
-                waiting += [(f"{name} {verb}", inner) for verb, inner in action.choices.items()]
+def links(page):
+    return {(page.parent / target).resolve() for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())}
 
 
-def test_the_reference_names_every_command_and_option() -> None:
-    text = (DOCS / "reference" / "cli.md").read_text()
-    options = {
-        option
-        for _, parser in commands()
-        for action in parser._actions
-        for option in action.option_strings
-        if option not in {"-h", "--help"}
-    }
+def test_the_generated_reference_is_current():
+    stale = [page.name for page, text in reference.pages().items() if page.read_text() != text]
 
-    assert {name for name, _ in commands() if name not in re.sub(r" +", " ", text)} == set()
-    assert {option for option in options if option not in text} == set()
+    assert stale == [], "Run: make reference"
 
 
-def test_the_wire_page_names_every_header() -> None:
+def test_the_reference_names_every_command_and_option():
+    sections = dict(part.split("\n", 1) for part in (DOCS / "reference" / "cli.md").read_text().split("\n## "))
+
+    for name, parser in reference._commands("dibs", _parser()):
+        assert {flag for flag in parser._option_string_actions if flag not in sections[name]} <= {"-h", "--help"}
+
+
+def test_the_index_links_to_every_page():
+    assert {page.resolve() for page in MANUAL if page.name != "index.md"} - links(DOCS / "index.md") == set()
+
+
+def test_every_link_leads_to_a_file():
+    pages = [*MANUAL, *ROOT.glob("*.md"), *ROOT.glob("tests/*.md"), *ROOT.glob("examples/*/*.md")]
+
+    assert [(name_of(page), target) for page in pages for target in links(page) if not target.exists()] == []
+
+
+def test_the_source_names_pages_that_exist():
+    files = [*ROOT.glob("src/**/*.py"), *ROOT.glob("examples/**/*.py")]
+    named = {name for file in files for name in re.findall(r"docs/[\w/-]+\.md", file.read_text())}
+
+    assert named
+    assert {name for name in named if not (ROOT / name).exists()} == set()
+
+
+def test_no_page_needs_sphinx():
+    assert [name_of(page) for page in PAGES if "```{" in page.read_text()] == []
+
+
+def test_the_manual_stays_short():
+    texts = [page.read_text() for page in MANUAL]
+
+    assert sum(len(text.split()) for text in texts if not text.startswith(reference.NOTICE)) <= 18_000
+
+
+def test_the_wire_page_names_every_header():
     text = (DOCS / "reference" / "wire.md").read_text()
 
     assert {name for name in wire._CHECKS if f"`{name}`" not in text} == set()
 
 
-def test_the_errors_page_shows_the_tree_of_the_errors_module() -> None:
-    from dibs import errors
-
-    tree = re.findall(r"[├└]── .*", errors.__doc__ or "")
-    text = (DOCS / "reference" / "errors.md").read_text()
-
-    assert tree
-    assert [line for line in tree if line not in text] == []
-
-
-def test_the_guarantees_name_tests_that_exist() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (DOCS / "background" / "guarantees.md").read_text()))
-    there = {
-        found
-        for path in (ROOT / "tests").rglob("test_*.py")
-        for found in re.findall(r"def (test_\w+)", path.read_text())
-    }
+def test_the_guarantees_name_tests_that_exist():
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "tests" / "GUARANTEES.md").read_text()))
+    source = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
 
     assert named
-    assert named <= there
+    assert named - set(re.findall(r"def (test_\w+)", source)) == set()
 
 
-def test_the_guide_to_the_doctor_has_every_finding_and_no_other() -> None:
-    source = "".join(path.read_text() for path in (ROOT / "src" / "dibs" / "doctor").glob("*.py"))
-    rows = re.findall(r"^\| (`.*?`) \|", (DOCS / "guides" / "doctor.md").read_text(), re.MULTILINE)
+def test_the_reference_has_every_finding_of_the_doctor():
+    source = "".join(path.read_text() for path in ROOT.glob("src/dibs/doctor/*.py"))
+    section = (DOCS / "reference" / "cli.md").read_text().partition("## dibs doctor")[2].partition("\n## ")[0]
 
-    told = set(re.findall(r'name="([a-z-]+)"', source))
+    findings = set(re.findall(r'name="([a-z-]+)"', source))
 
-    assert told
-    assert told == {name for row in rows for name in re.findall(r"`([a-z-]+)`", row)}
+    assert findings
+    assert findings - set(re.findall(r"[a-z-]+", section)) == set()

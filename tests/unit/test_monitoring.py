@@ -59,7 +59,9 @@ def test_brackets_of_queries_close() -> None:
 def test_workers_are_counted_once_where_the_dashboard_is_scraped_too() -> None:
     told_by_both = {family.name for family in of_workers([], is_own=True)}
     told_by_both -= {"dibs_worker_info"}  # who is asked for there is whoever there is
-    asked = " ".join([*queries(), *re.findall(r"`(.*?)`", GUIDE.read_text().partition("| question |")[2])])
+    asked = " ".join(
+        [*queries(), *re.findall(r"`(.*?)`", GUIDE.read_text().split("| Question |")[1].split("\n\n")[0])]
+    )
 
     found = re.findall(r"\b(dibs_[a-z_]+)(\{.*?\})?", asked)
 
@@ -67,7 +69,7 @@ def test_workers_are_counted_once_where_the_dashboard_is_scraped_too() -> None:
 
 
 def test_the_guide_names_every_metric_and_no_other() -> None:
-    text = GUIDE.read_text()
+    text = GUIDE.read_text() + (DOCS / "reference" / "metrics.md").read_text()
 
     assert {name for name in NAMES if f"| `{name}` |" not in text} == set()
     assert named(text) <= NAMES | SERIES

@@ -1,0 +1,45 @@
+# Workers with probes, scaled by KEDA. Replace the image, the secret and Prometheus' address with yours.
+# This file has not been applied to a cluster.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop-worker
+spec:
+  selector:
+    matchLabels: {app: shop-worker}
+  template:
+    metadata:
+      labels: {app: shop-worker}
+    spec:
+      terminationGracePeriodSeconds: 40 # longer than --grace
+      containers:
+        - name: worker
+          image: registry.example.org/shop
+          command: ["dibs", "worker", "shop:app", "--metrics", "0.0.0.0:9108"]
+          envFrom:
+            - secretRef: {name: shop} # has DIBS_URL
+          ports:
+            - {name: metrics, containerPort: 9108}
+          livenessProbe:
+            httpGet: {path: /healthz, port: metrics}
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+---
+apiVersion: keda.sh/v1alpha1
+kind: ScaledObject
+metadata:
+  name: shop-worker
+spec:
+  scaleTargetRef: {name: shop-worker}
+  minReplicaCount: 1 # for 0, Prometheus must scrape the dashboard, because no worker reports the queue
+  maxReplicaCount: 20
+  triggers:
+    - type: prometheus
+      metricType: Value
+      metadata:
+        serverAddress: http://prometheus.monitoring:9090
+        # Seconds to drain the backlog. Its length alone says little: a thousand short jobs may take a second.
+        threshold: "30"
+        query: |
+          max(dibs_queue_ready{queue="default"})
+          / clamp_min(sum(rate(dibs_jobs_total{queue="default"}[2m])) or vector(0), 0.1)

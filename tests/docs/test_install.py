@@ -1,0 +1,100 @@
+"""Install lines work as written, in a new environment outside the checkout and without a package index."""
+
+import re
+import shlex
+import shutil
+import sys
+import tomllib
+import venv
+from importlib.metadata import distribution
+
+import pytest
+from packaging.requirements import Requirement
+
+from dibs.text.extras import REQUIREMENTS, install_command
+from tests.docs.reader import DOCS, PAGES, ROOT, Reader, blocks, name_of
+
+
+def lend(name, environment):
+    """Make an installed package and its dependencies available in another environment."""
+    [packages] = environment.glob("lib/*/site-packages")
+    package = distribution(name)
+    for top in {file.parts[0] for file in package.files} - {"__pycache__"}:
+        if not (packages / top).exists():
+            (packages / top).symlink_to(package.locate_file(top))
+    for needed in map(Requirement, package.requires or ()):
+        if not needed.marker or needed.marker.evaluate({"extra": ""}):
+            lend(needed.name, environment)
+
+
+def shell(directory, environment):
+    directory.mkdir()
+    reader = Reader(directory, environment / "bin" / "python")
+    del reader.environment["DIBS_URL"]
+    # pip reads "0" as: build without isolation.
+    reader.environment |= {"PYTHONWARNINGS": "", "PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0"}
+    return reader
+
+
+@pytest.fixture
+def environment(tmp_path):
+    path = tmp_path / "an environment"
+    venv.create(path, symlinks=True)
+    for name in ("pip", "hatchling", "msgspec"):
+        lend(name, path)
+    (path / "bin" / "pip").write_text('#!/bin/sh\nexec python -m pip "$@"\n')
+    (path / "bin" / "pip").chmod(0o755)
+    return path
+
+
+@pytest.fixture
+def clone(tmp_path, environment):
+    reader = shell(tmp_path / "clone", environment)
+    shutil.copytree(ROOT / "src", reader.directory / "src", ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md", "LICENSE", ".gitignore"):
+        shutil.copy(ROOT / name, reader.directory)
+    commit = "git -c user.name=test -c user.email=test@example.org commit --no-gpg-sign -qm test"
+    reader.run("sh", "-c", f"git init -q && git add . && {commit}")
+    return reader
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["pip wheel", "git+file"])
+def test_the_first_example_of_the_readme_runs_after_installing(way, clone, environment, tmp_path):
+    [lines] = [block.code for block in blocks((DOCS / "start" / "install.md").read_text()) if way in block.code]
+    first_screen = (ROOT / "README.md").read_text().partition("\n## ")[0]
+    user = shell(tmp_path / "project", environment)
+
+    clone.run("bash", "-ec", lines)
+    shutil.rmtree(clone.directory)
+
+    assert user.follow(first_screen) == []
+    assert (user.directory / "dibs.db").exists()
+    assert user.run("python", "-c", "import dibs; print(dibs.__file__)").startswith(str(environment))
+    suggested = user.run("dibs", "dashboard", code=2).rpartition(": ")[2]
+    for name in ("jinja2", "starlette", "uvicorn"):
+        lend(name, environment)
+    assert "already satisfied: starlette" in user.run("sh", "-c", suggested)
+
+
+def test_errors_suggest_the_requirements_of_the_extras():
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+
+    assert {name: tuple(extras[name]) for name in REQUIREMENTS} == REQUIREMENTS
+
+
+@pytest.mark.parametrize(
+    ("uv", "start"), [("/bin/uv", "uv pip install --python {}"), (None, "pip --python {} install")]
+)
+def test_an_environment_without_pip_is_named_in_the_command(uv, start, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pip", None)
+    monkeypatch.setattr(shutil, "which", lambda name: uv)
+
+    assert install_command("rabbitmq").startswith(start.format(shlex.quote(sys.executable)) + " 'pika")
+
+
+def test_no_install_line_asks_an_index_for_dibs():
+    files = [*PAGES, *ROOT.glob("*.md"), *ROOT.glob("src/**/*.py"), *ROOT.glob("examples/**/*.[mp][dy]")]
+    by_name = re.compile(r"""(pip install|uv add)( [^`\n#]*)? ['"]?dibs(\[.*?\])?(['"`\n]| [^@])""")
+
+    assert [name_of(file) for file in files if by_name.search(file.read_text())] == []

@@ -1,0 +1,57 @@
+"""`examples/docker` without a container engine: its settings, and its two commands as ordinary processes."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import httpx
+import yaml
+
+from dibs.cli.main import _parser
+from tests.docs.reader import Reader
+from tests.waiting import PATIENCE, until
+from tests.workers import ROOT, Worker
+
+EXAMPLE = ROOT / "examples" / "docker"
+SERVICES = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())["services"]
+WEB, WORKER = SERVICES["web"], SERVICES["worker"]
+
+
+def test_the_image_copies_files_that_exist():
+    context = EXAMPLE / WORKER["build"]["context"]
+    copied = " ".join(re.findall(r"(?m)^COPY (.*) \S+$", (context / WORKER["build"]["dockerfile"]).read_text()))
+
+    assert {(context / name).exists() for name in copied.split()} == {True}
+
+
+def test_the_services_share_the_folder_of_the_database():
+    database = Path(WORKER["environment"]["DIBS_URL"].removeprefix("sqlite:///"))
+
+    assert WEB["environment"] == WORKER["environment"]
+    assert WEB["volumes"] == WORKER["volumes"] == [f"queue:{database.parent}"]
+
+
+def test_docker_waits_longer_than_the_worker():
+    assert int(WORKER["stop_grace_period"].removesuffix("s")) > _parser().parse_args(WORKER["command"][1:]).grace
+
+
+def test_the_worker_answers_a_request_to_the_web_server(tmp_path):
+    shutil.copy(EXAMPLE / "shop.py", tmp_path)
+    place = {"cwd": tmp_path, "env": Reader(tmp_path).environment}
+    log = tmp_path / "web.log"
+    with (
+        log.open("w") as output,
+        Worker(*WORKER["command"][2:], directory=tmp_path / "logs", **place) as worker,
+        subprocess.Popen([*WEB["command"], "--host", "127.0.0.1", "--port", "0"], stderr=output, **place) as web,
+    ):
+        try:
+            worker.wait_ready()
+            until(lambda: "running on" in log.read_text())
+            url = re.search(r"running on (\S+)", log.read_text())[1]
+
+            answer = httpx.post(f"{url}/greetings/Ada", trust_env=False, timeout=2 * PATIENCE)
+        finally:
+            web.kill()
+
+    assert answer.json() == "Hello, Ada!"
