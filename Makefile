@@ -24,7 +24,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-releases check lint types docs bench format system clean
+.PHONY: help demo quick test test-compat test-python test-releases check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -68,10 +68,13 @@ types: $(VENV)/.installed-dev ## Check types with mypy (strict) and pyright
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
-bench: system $(VENV)/.installed ## Measure dibs and its peers side by side; takes over an hour, then writes docs/benchmarks.md
-	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs)
+reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
+	$(BIN)/python -m tools.reference
 
-format: $(VENV)/.installed-dev ## Format the code and mend what ruff can mend
+bench: system $(VENV)/.installed ## Measure dibs and its peers side by side; takes over an hour, then writes the benchmarks page
+	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
+
+format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix
 
