@@ -38,7 +38,9 @@ from dibs.job import Job, Prepared
 from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.backoff import Backoff
+from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
+from dibs.model.options import TaskOptions
 from dibs.outcome import (
     Bury,
     Cancelled,
@@ -77,6 +79,7 @@ __all__ = [
     "Cron",
     "CurrentJob",
     "Dead",
+    "DeadJob",
     "DeadLetter",
     "Dibs",
     "DibsError",
@@ -112,6 +115,7 @@ __all__ = [
     "StoreGone",
     "StoreUnusable",
     "Task",
+    "TaskOptions",
     "UnknownJob",
     "UnknownQueue",
     "UnknownTask",

@@ -1,13 +1,12 @@
-"""The app: a registry of tasks and consumers, and the way to their broker.
-
-Importing a module that holds one connects to nothing; the first hand-over does.
-"""
+"""The app: a registry of tasks, consumers and hooks, and their broker. It connects at first use."""
 
 from __future__ import annotations
 
 import datetime as dt
+import functools
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 import msgspec
@@ -17,46 +16,55 @@ from dibs.client.connection import Connection
 from dibs.client.queues import Queues, QueueType
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
-from dibs.current import ON_ENQUEUE
+from dibs.current import IMPORT_WARNING, CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
+from dibs.execution.hooks import Around, Hooks, Send
+from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
 from dibs.job import Job, Prepared, messages_of
 from dibs.ledger.life import Page
-from dibs.listener import Listener, make_listener
 from dibs.model import codec, limits
 from dibs.model.backoff import Backoff
-from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message
+from dibs.model.deaths import DeadJob, DeathHandler
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
+from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.process.threads import in_thread
-from dibs.task import AnyTask, ErrorKinds, Options, Policy, Task, TaskDecorator, make_task
+from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import habits, notices
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
-    from dibs.otel import Tracing
+    from dibs.execution.runner import Runner
     from dibs.outcome import Outcome
 
 P = ParamSpec("P")
 R = TypeVar("R")
 F = TypeVar("F", bound=Callable[..., Any])
+AroundHook = TypeVar(
+    "AroundHook", bound=Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+)
+EnqueueHook = TypeVar("EnqueueHook", bound=Callable[[dict[str, Any]], object])
 
 
 @habits.explain_attributes(habits.APP_ATTRIBUTES)
 class Dibs:
-    """A registry of tasks and consumers that share a broker. Share it between threads; a fork is fine.
+    """A registry of tasks and consumers that share a broker. It is safe to use from threads and after a fork.
 
     Args:
-        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory, which a worker
-            creates, or a producer with a warning. See `docs/reference/url.md`.
-        namespace: put before every name in the broker, so that several apps can share it.
-        handover_timeout: seconds that handing over waits for the broker at the most.
-        declare: False: make no queues (for users of RabbitMQ without the right to).
-        unknown_task_limit: seconds for which a job of an unknown task is tried again: rolling deployments need some.
+        url: the broker. Default: `$DIBS_URL`, or else `sqlite:///dibs.db` in the working directory.
+        namespace: a prefix for every name in the broker, so that several apps can share it.
+        handover_timeout: the longest time, in seconds, that an enqueue waits for the broker.
+        declare: False creates no queues, for RabbitMQ users without the permission.
+        unknown_task_limit: seconds for which a job of an unknown task is requeued, as in a rolling deployment.
+        defaults: the options of every task that does not set them itself. They do not apply to consumers.
+        find_task: a worker calls it with the name of a task that is not registered. It returns a task of this app,
+            or None. The sender of a message chooses the name, so import only modules that you expect.
 
     Raises:
-        BadURL: the URL can't be read.
-        BadName: the namespace can't be part of a queue's name.
-        BadOption: a number of seconds is out of bounds.
+        BadURL: the URL is invalid.
+        BadName: the namespace cannot be part of a queue's name.
+        BadOption: a value is invalid.
     """
 
     @habits.explain_options
@@ -68,6 +76,8 @@ class Dibs:
         handover_timeout: float = 30.0,
         declare: bool = True,
         unknown_task_limit: float = 3600.0,
+        defaults: TaskOptions | None = None,
+        find_task: Callable[[str], AnyTask | None] | None = None,
     ) -> None:
         if namespace:
             check_queue_name(namespace)
@@ -84,10 +94,16 @@ class Dibs:
         self._interactive: set[str] = set()
         self._listeners: dict[str, Listener] = {}
         self._queues = Queues()
-        #: Set by `dibs.otel.instrument`.
-        self.tracing: Tracing | None = None
-        self._starts: list[Callable[[], Any]] = []
-        self._stops: list[Callable[[], Any]] = []
+        self._hooks = Hooks()
+        try:
+            self._defaults: dict[str, Any] = {**(defaults or {})}
+            options, self._default_policy = split_options(self._defaults)
+        except TypeError as error:
+            raise BadOption(f"defaults= takes TaskOptions. {error}") from None
+        self._find_task = find_task
+        if find_task is not None:
+            _checked(find_task, "the task's name")
+            self._queues.add_tasks(options.queue)
 
     # Registering
 
@@ -97,64 +113,34 @@ class Dibs:
     def task(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
     @overload
     def task(
-        self,
-        *,
-        name: str | None = None,
-        queue: str = "default",
-        retries: int = 8,
-        backoff: Backoff = Backoff(),
-        retry_on: ErrorKinds | None = None,
-        bury_on: ErrorKinds = (),
-        timeout: float | None = None,
-        priority: int = DEFAULT_PRIORITY,
-        expires: float | dt.timedelta | None = None,
-        keep: float | dt.timedelta = DEFAULT_KEEP,
-        private: bool = False,
+        self, *, name: str | None = None, tags: str | Sequence[str] = (), **options: Unpack[TaskOptions]
     ) -> TaskDecorator: ...
-    @habits.explain_options
     def task(
         self,
         function: Callable[..., Any] | None = None,
         *,
         name: str | None = None,
-        queue: str = "default",
-        retries: int = 8,
-        backoff: Backoff = Backoff(),
-        retry_on: ErrorKinds | None = None,
-        bury_on: ErrorKinds = (),
-        timeout: float | None = None,
-        priority: int = DEFAULT_PRIORITY,
-        expires: float | dt.timedelta | None = None,
-        keep: float | dt.timedelta = DEFAULT_KEEP,
-        private: bool = False,
+        tags: str | Sequence[str] = (),
+        **options: Unpack[TaskOptions],
     ) -> Any:
-        """Register a function, plain or `async`, as a task. With or without parentheses.
+        """Register a plain or `async` function as a task. Use it with or without parentheses.
 
-        A job may run more than once: after a failure (`retries`), and now and then after a crash. So a task's
-        side effects must be idempotent.
+        A job can run more than once, after a failure or a crash, so its side effects must be idempotent.
 
         Args:
-            name: how workers know it; else `module.function`.
-            queue: where its jobs wait.
-            retries: further attempts after a failure; 8 spread over about an hour with the default backoff.
-            backoff: how long to wait before each.
-            retry_on: only these exceptions are tried again, others set the job aside; None: all.
-            bury_on: these exceptions set the job aside at once.
-            timeout: seconds that a run may take before it fails with `JobTimeout`; None: no limit. `drain` sets none.
-            priority: 0 (last) to 9 (first).
-            expires: seconds or timedelta after which a job may not start any more.
-            keep: seconds or timedelta for which the ledger keeps a job and its result when it is over; 0: not at all.
-            private: keep its arguments, results and errors out of the ledger. The dead have them all the same.
+            name: the name by which workers find the task. Default: `module.function`.
+            tags: the parameter or parameters whose arguments become tags, as in `tags="order_id"`.
+            options: see `TaskOptions`. They win over the app's `defaults`.
 
         Raises:
             BadTask: a method, a generator, a nested function without `name`, or a name that is taken.
-            BadName, BadOption: a value is out of bounds.
+            BadName, BadOption: a value is invalid, or a tag names no parameter.
         """
-        options = Options(queue=queue, priority=priority, expires=expires, keep=keep, is_private=private)
-        policy = Policy(retries=retries, backoff=backoff, retry_on=retry_on, bury_on=bury_on, timeout=timeout)
+        sending, policy = split_options({**self._defaults, **options})
 
         def register(function: Callable[..., Any]) -> AnyTask:
-            return self._register(function, name, options, policy)
+            task = make_task(function, name, options=sending, policy=policy, tags=tags, enqueue=self._enqueue)
+            return self._register(task, is_named=name is not None)
 
         return register if function is None else register(function)
 
@@ -168,21 +154,20 @@ class Dibs:
         keep: float | dt.timedelta = DEFAULT_KEEP,
         private: bool = False,
     ) -> Callable[[Callable[[Message], R]], Callable[[Message], R]]:
-        """Register a function, plain or `async`, for the plain messages of `queue`, whoever sent them.
+        """Register a plain or `async` function for the plain messages of a queue, from any sender.
 
-        On RabbitMQ the queue is declared as strangers would declare it (durable, no other arguments), unless
-        `app.queue` says otherwise.
+        On RabbitMQ the queue is declared as durable without other arguments, unless `app.queue` sets a type.
 
         Args:
-            queue: whose messages.
+            queue: the queue to consume.
             retries, backoff: as for a task.
-            keep, private: as for a task; they hold for what this app sends, not for other programs' messages.
+            keep, private: as for a task. They apply only to the messages that this app sends.
 
         Raises:
-            BadTask: a method or a generator, or the queue has a consumer already.
-            BadName, BadOption: a value is out of bounds.
+            BadTask: a method or a generator, or the queue already has a consumer.
+            BadName, BadOption: a value is invalid.
         """
-        options = Options(queue=queue, keep=keep, is_private=private)
+        options = Options(queue=queue, keep=keep, private=private)
         policy = Policy(retries=retries, backoff=backoff)
 
         def register(function: Callable[[Message], R]) -> Callable[[Message], R]:
@@ -196,29 +181,97 @@ class Dibs:
         return register
 
     def queue(self, name: str, *, type: QueueType | None = None) -> None:  # noqa: A002
-        """Declare a queue that no task or consumer here names, or say how one is to be made.
+        """Declare a queue that no task or consumer names, or set a queue's type.
 
         Args:
             name: at most 180 bytes, without `*` and `#`.
-            type: on RabbitMQ, should the queue not exist: "quorum" (replicated; a task's queue is that) or
-                "classic" (durable, no other arguments, as strangers declare theirs; any other queue is that).
-                "plain-quorum" is a quorum queue as the official RabbitMQ tutorials declare it; the server's delivery
-                limit (20 on RabbitMQ 4) applies to it. Other brokers have one type.
+            type: the type of a new queue on RabbitMQ. "quorum" is replicated, and is the default for a task's
+                queue. "classic" is durable without other arguments, and is the default for other queues.
+                "plain-quorum" is a quorum queue as the RabbitMQ tutorials declare it; the server's delivery limit
+                (20 on RabbitMQ 4) applies to it. Other brokers ignore the type.
 
         Raises:
-            BadName, BadOption: a value is out of bounds.
+            BadName, BadOption: a value is invalid.
         """
         self._queues.choose(name, type)
 
     def on_start(self, hook: F) -> F:
-        """Run `hook` in each executor before its first job: plain, `async`, or a (async) context manager."""
-        return _add_hook(hook, self._starts)
+        """Run `hook` in each executor before its first job. It may be `async`, or return a context manager."""
+        self._hooks.on_start.append(_checked(hook))
+        return hook
 
     def on_stop(self, hook: F) -> F:
         """Run `hook`, plain or `async`, in each executor after its last job."""
-        return _add_hook(hook, self._stops)
+        self._hooks.on_stop.append(_checked(hook))
+        return hook
 
-    # Handing over
+    @overload
+    def around(self, hook: AroundHook, /, *, coroutines_only: bool = False) -> AroundHook: ...
+    @overload
+    def around(self, *, coroutines_only: bool = False) -> Callable[[AroundHook], AroundHook]: ...
+    def around(self, hook: Callable[[CurrentJob], Any] | None = None, /, *, coroutines_only: bool = False) -> Any:
+        """Wrap each run of a task or a consumer in the context manager that `hook(job)` returns.
+
+        The first hook is the outermost. A manager sees every exception and may replace it. If it suppresses one,
+        the job is done and its result is None. A plain manager also wraps coroutines, which share a thread, so it
+        must keep its state in context variables.
+
+        Args:
+            coroutines_only: skip plain functions. Without it, an async manager in an app with plain tasks or
+                consumers is an error when the worker starts.
+
+        Raises:
+            BadTask: the hook lacks `@contextmanager` or `@asynccontextmanager`, or does not take one argument.
+        """
+
+        def register(hook: F) -> F:
+            self._hooks.arounds.append(Around(_checked(hook, "the CurrentJob"), coroutines_only))
+            return hook
+
+        return register if hook is None else register(hook)
+
+    def on_enqueue(self, hook: EnqueueHook) -> EnqueueHook:
+        """Call `hook(headers)` for each job that this program enqueues, to add JSON values to that dict.
+
+        If the hook raises, nothing is stored. `prepare` and `send` do not call it. `aenqueue` calls it in another
+        thread, with the caller's context variables.
+
+        Raises:
+            BadTask: the hook is `async`, or does not take one argument.
+        """
+        self._hooks.on_enqueue.append(_checked(hook, "the headers"))
+        return hook
+
+    @overload
+    def on_dead(self, function: Callable[[DeadJob], R], /) -> Task[[DeadJob], R, Any]: ...
+    @overload
+    def on_dead(
+        self, *, name: str | None = None, **options: Unpack[TaskOptions]
+    ) -> Callable[[Callable[[DeadJob], R]], Task[[DeadJob], R, Any]]: ...
+    def on_dead(
+        self,
+        function: Callable[[DeadJob], Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> Any:
+        """Register a task that is enqueued with a `DeadJob` whenever a job or a plain message becomes a dead letter.
+
+        Its job inherits the dead job's headers, and is private if that job is. Its own death triggers nothing.
+
+        Args:
+            name, options: as for `task`. A worker must consume its queue.
+
+        Raises:
+            BadTask: as for `task`, or the function does not take one argument.
+            BadName, BadOption: a value is invalid.
+        """
+        sending, policy = split_options({**self._defaults, **options})
+        register = functools.partial(self._add_death_handler, name=name, options=sending, policy=policy)
+        return register if function is None else register(function)
+
+    # Enqueuing
 
     def send(
         self,
@@ -232,67 +285,65 @@ class Dibs:
         expires: float | dt.timedelta | dt.datetime | None = None,
         id: str | None = None,  # noqa: A002
     ) -> str:
-        """Hand over a plain message and return its id. When this returns, it is stored for good (P1).
+        """Publish a plain message and return its id. When this returns, the message is stored durably.
 
         Args:
             queue: a consumer's queue, or one declared with `app.queue`.
-            body: bytes as they are, a str in UTF-8, anything else as JSON.
-            headers: carried along; JSON values. Names that begin with `dibs-` are dibs' own.
+            body: bytes are sent unchanged, a str as UTF-8, and anything else as JSON.
+            headers: JSON values. Names that begin with `dibs-` are reserved.
             priority, delay, at, expires, id: as for a task's `using`.
 
         Raises:
-            UnknownQueue: the queue is neither a consumer's, a task's nor declared.
+            UnknownQueue: the app does not name this queue.
             BadArguments: the body or a header has no JSON form.
-            MessageTooLarge: the body or the headers are over a limit; see `docs/reference/limits.md`.
-            BrokerError: it was not stored, or (`HandoverUncertain`) nobody knows.
+            MessageTooLarge: the body or the headers are over a limit.
+            BrokerError: the message was not stored. After `HandoverUncertain` it may be stored.
         """
         options = Options(queue=queue, priority=priority, delay=delay, at=at, expires=expires, id=id)
         return self._send_all((body,), options, headers)[0]
 
     def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Hand over many calls at once: one round trip, one commit; all or none on SQLite.
+        """Enqueue many calls in one batch. SQLite stores all of them or none.
 
         Args:
-            prepared: what `task.prepare(...)` returned; may be of different tasks.
+            prepared: results of `task.prepare(...)`, of any tasks.
 
         Raises:
-            UsageError: something else was given.
-            BrokerError: none was stored, or (`HandoverUncertain`) some may be.
+            UsageError: an item is not a prepared call.
+            BrokerError: no job was stored. After `HandoverUncertain` some may be stored.
         """
-        return self._hand_over(messages_of(prepared))
+        return self._enqueue(messages_of(prepared))
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Store jobs inside the caller's own SQLite transaction: they exist if, and when, it commits.
+        """Enqueue jobs inside your own SQLite transaction, so that they exist only if it commits.
 
-        A waiting worker notices them within a second, as nobody is told of the commit.
+        An idle worker notices them within a second of the commit.
 
         Args:
-            connection: a `sqlite3` connection, or a SQLAlchemy session or connection, to the same file as this app's
+            connection: a `sqlite3` connection, or a SQLAlchemy session or connection, to the file of this app's
                 broker (`sqlite:///file.db?share=1`).
-            prepared: what `task.prepare(...)` returned.
+            prepared: results of `task.prepare(...)`.
 
         Raises:
             BadOption: this app's broker is not SQLite.
-            UsageError: the connection is to another file, or commits by itself and is in no transaction.
-            JobExists: an id is taken. Nothing was stored, and the transaction stands as it was.
+            UsageError: the connection is to another file, or is in autocommit mode without a transaction.
+            JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
         """
         broker = self._connection.broker  # which declares nothing: that would wait for the caller's own write lock
-        if (send_in := getattr(broker, "send_in", None)) is None:
-            raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {broker.location}.")
-        messages = messages_of(prepared)
+        messages = self._with_headers(messages_of(prepared))
         self._check(messages)
-        self._pass_on(messages, lambda checked: send_in(connection, checked))
-        return Job.of(messages, self, is_ours=False)  # until the caller commits, nobody knows them
+        self._pass_on(messages, functools.partial(broker.send_in, connection))
+        return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
 
     # Asking
 
     def job(self, id: str) -> Job[Any]:  # noqa: A002
-        """Return any job, by its id: of this program or another one. Asks nobody until it is asked something.
+        """Return the job with this id, whichever program enqueued it. This call does not contact the broker.
 
-        Its result is decoded to its task's annotation where this app has the task, and is plain JSON else.
+        The job's result is decoded to the task's annotation if this app has the task. Otherwise it is plain JSON.
 
         Raises:
-            BadName: the id is empty, over 200 bytes or has control characters.
+            BadName: the id is empty, is over 200 bytes or has control characters.
         """
         return Job(check_id(id), self)
 
@@ -340,17 +391,17 @@ class Dibs:
 
     @property
     def broker(self) -> Broker:
-        """The broker, made at first use, with the queues of this app declared."""
+        """The broker, with this app's queues declared. It is created at first use."""
         broker = self._connection.broker
         if not self._queues.is_declared:
-            self._queues.declare(broker)  # by each thread: who waits for another one waits longer than he may
+            self._queues.declare(broker)  # in each thread: waiting for another one could exceed the timeout
             for queue in self._queues.names:
                 warn_if_too_long(self.namespace, queue)
         return broker
 
     @property
     def url(self) -> str:
-        """The broker's URL, with its password: for connecting, not for showing (`broker.location` is)."""
+        """The broker's URL, with its password. To show the broker, use `broker.location`."""
         return self._connection.url
 
     @property
@@ -365,8 +416,8 @@ class Dibs:
 
     @property
     def hooks(self) -> tuple[tuple[Callable[[], Any], ...], tuple[Callable[[], Any], ...]]:
-        """What `on_start` and `on_stop` registered, in order."""
-        return tuple(self._starts), tuple(self._stops)
+        """The `on_start` hooks and the `on_stop` hooks, in order."""
+        return tuple(self._hooks.on_start), tuple(self._hooks.on_stop)
 
     @property
     def queue_names(self) -> frozenset[str]:
@@ -374,11 +425,11 @@ class Dibs:
         return self._queues.names
 
     def declared(self) -> list[Queue]:
-        """Return every queue that this app names, with how it is to be made."""
+        """Return every queue that this app names, with its type."""
         return self._queues.all()
 
     def get_task(self, name: str) -> AnyTask:
-        """Return the task of that name, or raise `UnknownTask`, whose text lists those that there are."""
+        """Return the task with this name, or raise `UnknownTask`."""
         try:
             return self._tasks[name]
         except KeyError:
@@ -386,36 +437,35 @@ class Dibs:
             raise UnknownTask(f"This app has no task {name!r}; it has: {known}.") from None
 
     def read_result(self, task: str | None, result: bytes) -> Any:
-        """Return what a task returned, from its JSON. See `dibs.job.Source`."""
+        """Decode a task's result from JSON."""
         known = self._tasks.get(task or "")
         return codec.decode(result) if known is None else known.signature.decode_result(result)
 
     def use(self, url: str | None = None, *, may_create: bool | None = None, patience: float = math.inf) -> None:
-        """Mean another broker from now on; None: the same. `memory://` is an empty one each time, for the next test.
+        """Switch to another broker. `memory://` gives an empty one each time, for the next test.
 
-        `may_create` says whether an SQLite file is made where there is none; else one is that a URL names. Handing
-        over takes `patience` seconds at the most.
+        Args:
+            url: None reconnects to the same broker.
+            may_create: whether to create a missing SQLite file. By default, a file that a URL names is created.
+            patience: lowers `handover_timeout` to this many seconds.
         """
         self._connection.use(url, may_create=may_create, patience=patience)
         self._queues.forget()
 
     def drain(self) -> list[Outcome]:
-        """Run here and now what is ready in this app's queues, and return the outcomes in order: for tests.
+        """Run the ready jobs in this process and return their outcomes in order. For tests.
 
-        Delayed jobs and retries that wait for their backoff are left alone. `on_start` and `on_stop` hooks run
-        around it. Inside a running event loop it works in a thread of its own, so async tasks can run.
+        Delayed jobs and retries that are not due stay in their queues. All hooks run as in a worker. Inside a
+        running event loop, the jobs run in another thread.
         """
-        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer needs nothing of what these import
-        from dibs.execution.lifespan import Lifespan  # noqa: PLC0415
-        from dibs.execution.run import make_runner  # noqa: PLC0415
+        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
 
         if not self.queue_names:
             return []
-        runner = make_runner(self.tasks, self.listeners, self.tracing, unknown_task_limit=self.unknown_task_limit)
-        return drain(self.broker, sorted(self.queue_names), runner, Lifespan(*self.hooks))
+        return drain(self.broker, sorted(self.queue_names), self._runner(), self._hooks)
 
     def close(self) -> None:
-        """Let go of the broker's connections; the next use opens them again. Safe to call twice."""
+        """Close the broker's connections; the next use opens them again. Safe to call twice."""
         self._connection.close()
 
     def _send_all(
@@ -424,34 +474,37 @@ class Dibs:
         """Send plain messages as one batch, and return their ids."""
         if listener := self._listeners.get(options.queue):
             kept = listener.options
-            options = msgspec.structs.replace(options, keep=kept.keep, is_private=kept.is_private)
+            options = msgspec.structs.replace(options, keep=kept.keep, private=kept.private)
         codec.check_headers(headers or {})
         messages = [
-            options.fill(options.make_blank(content_type=content_type, headers=headers), data)
+            options.fill(options.make_template(content_type=content_type, headers=headers), data)
             for data, content_type in map(codec.encode_plain, bodies)
         ]
         self._send(messages)
         return [message.id for message in messages]
 
-    def _hand_over(self, messages: Sequence[Message]) -> list[Job[Any]]:
-        self._send(messages)
+    def _enqueue(self, messages: Sequence[Message]) -> list[Job[Any]]:
+        self._send(self._with_headers(messages))
         return Job.of(messages, self, is_ours=True)
+
+    def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]:
+        return [self._hooks.add_headers(message) for message in messages] if self._hooks.on_enqueue else messages
 
     def _send(self, messages: Sequence[Message]) -> None:
         if messages:
             self._check(messages)
-            if self._connection.create_default() and ON_ENQUEUE.get() is None:  # a worker has its own warning
+            if self._connection.create_default() and IMPORT_WARNING.get() is None:  # a worker has its own warning
                 self._report_new_database()
             self._pass_on(messages, self.broker.send)
 
     def _check(self, messages: Sequence[Message]) -> None:
-        if (notify := ON_ENQUEUE.get()) is not None:
+        if (notify := IMPORT_WARNING.get()) is not None:
             notify()
         self._queues.check(messages)
         for message in messages:
             if message.headers or message.properties:
                 limits.check_headers(message)
-                if change := limits.find_amqp_change(message.headers):
+                if message.task is None and (change := limits.find_amqp_change(message.headers)):
                     notices.warn(f"{change} Put the value into the body.")
         if self._interactive and not self.url.lower().startswith("memory:"):
             for name in self._interactive.intersection(message.task for message in messages):
@@ -470,28 +523,49 @@ class Dibs:
             f"To run its jobs, start a worker in that directory: {command('worker', app)}"
         )
 
-    def _pass_on(self, messages: Sequence[Message], send: Callable[[Sequence[Message]], None]) -> None:
-        if self.tracing is None:
-            send(messages)
-        else:
-            self.tracing.send(messages, send)
+    def _pass_on(self, messages: Sequence[Message], send: Send) -> None:
+        for integration in self._hooks.integrations.values():
+            if integration.around_send is not None:
+                send = functools.partial(integration.around_send, send)
+        send(messages)
 
-    def _register(self, function: Callable[..., Any], name: str | None, options: Options, policy: Policy) -> AnyTask:
-        from dibs.functions.function import is_interactive  # noqa: PLC0415 -- see there
+    def _runner(self) -> Runner:
+        from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it
 
-        task = make_task(function, name, options=options, policy=policy, hand_over=self._hand_over)
+        return Runner(
+            self._tasks,
+            self._listeners,
+            self._hooks,
+            find_task=self._find_task,
+            default_policy=self._default_policy,
+            unknown_task_limit=self.unknown_task_limit,
+        )
+
+    def _add_death_handler(
+        self, function: Callable[[DeadJob], Any], *, name: str | None, options: Options, policy: Policy
+    ) -> AnyTask:
+        task = make_task(function, name, options=options, policy=policy, tags=(), enqueue=self._enqueue)
+        task.signature.expect_one(DeadJob)
+        self._register(task, is_named=name is not None)
+        template, now = options.make_template(content_type="application/json", task=task.name), now_ms()
+        expires_ms = None if (deadline := options.deadline(now)) is None else deadline - now
+        self._hooks.on_dead.append(DeathHandler(template, expires_ms, task.name in self._hooks.integration_tasks))
+        return task
+
+    def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:
+        from dibs.functions.function import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
+
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"There is a task named {task.name!r} already: {other.function!r}. Give name=.")
         self._tasks[task.name] = task
-        if name is None and is_interactive(function):  # a given name may be that of a worker's task
+        if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
             self._interactive.add(task.name)
-        self._queues.add_tasks(options.queue)
+        self._queues.add_tasks(task.options.queue)
         return task
 
 
-def _add_hook(hook: F, hooks: list[Callable[[], Any]]) -> F:
-    from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- like `dibs.functions.function`, it takes `inspect`
+def _checked(hook: F, argument: str = "") -> F:
+    from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
 
-    check_hook(hook)
-    hooks.append(hook)
+    check_hook(hook, argument=argument)
     return hook

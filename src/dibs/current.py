@@ -1,7 +1,8 @@
-"""What a task can learn of the job that it is running, and say of it."""
+"""The running job, as its task and the hooks around it see it."""
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
@@ -9,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from dibs.errors import BadOption, UsageError
-from dibs.model.message import Message
+from dibs.model.headers import user_headers
+from dibs.model.message import Message, enqueue_time
 
 if TYPE_CHECKING:
     from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
@@ -29,6 +31,11 @@ class Watch(Protocol):
     @property
     def is_cancelled(self) -> bool:
         """Whether the run was interrupted because its job is to be cancelled."""
+        ...
+
+    @property
+    def worker(self) -> str:
+        """The worker's name, `host:pid`."""
         ...
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -68,7 +75,7 @@ class Watch(Protocol):
 
 
 class CurrentJob(msgspec.Struct, frozen=True):
-    """The job that is running in this task."""
+    """The running job: the result of `current_job()` and the argument of `around` hooks."""
 
     _message: Message
     _watch: Watch
@@ -79,7 +86,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def id(self) -> str:
-        """UUIDv7, or the caller's own."""
+        """A UUIDv7, or the id that the caller chose."""
         return self._message.id
 
     @property
@@ -89,40 +96,71 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def queue(self) -> str:
-        """The queue it came from."""
+        """The queue that the job came from."""
         return self._message.queue
 
     @property
     def attempt(self) -> int:
-        """Which run this is, from 1."""
+        """The number of this attempt, from 1."""
         return self._message.attempt
 
     @property
+    def crashes(self) -> int:
+        """The number of earlier runs that killed their executor or worker. They do not count as attempts."""
+        return self._message.crashes
+
+    @property
+    def headers(self) -> dict[str, Any]:
+        """A copy of the headers from `on_enqueue`, `using(headers=...)` or the sender of a plain message."""
+        from copy import deepcopy  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return deepcopy(user_headers(self._message.headers))
+
+    @property
+    def tags(self) -> dict[str, str]:
+        """The job's tags, as names and texts."""
+        return self._message.tags
+
+    @property
+    def enqueued_at(self) -> dt.datetime | None:
+        """When the job was enqueued, in UTC; None if another program sent it without a time."""
+        return enqueue_time(self._message)
+
+    @property
+    def priority(self) -> int:
+        """From 0 (last) to 9 (first)."""
+        return self._message.priority
+
+    @property
+    def worker(self) -> str:
+        """The worker that runs the job, as `dibs workers` shows it: `host:pid`."""
+        return self._watch.worker
+
+    @property
     def last_error(self) -> str | None:
-        """What the run before this one said when it failed."""
+        """The error of the previous run, if it failed."""
         return self._message.error
 
     @property
     def is_lost(self) -> bool:
-        """Whether another worker may run the job by now: the broker took it back, as after a cut connection.
+        """Whether the broker has taken the job back after a lost connection, so that another worker may run it.
 
-        What this run returns is then recorded only if the job comes back to this worker (P4, P6). On SQLite that
-        never happens.
+        The result of this run is then recorded only if the job returns to this worker. Always False on SQLite.
         """
         return self._watch.is_lost()
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
-        """Say how far the job is, for whoever looks at it in the ledger. Any thread of the task may.
+        """Report the job's progress to the ledger, from any thread of the task.
 
-        Call it as often as you like: it is shown about once a second, and nothing waits for that.
+        The call does not block. The ledger shows the latest value about once a second.
 
         Args:
-            done: how much is done, in whatever unit.
-            total: how much there is to do; None: nobody knows.
-            note: a few words on what is being done, at most 300 characters.
+            done: the amount that is done, in any unit.
+            total: the whole amount, if it is known.
+            note: the current step, in at most 300 characters.
 
         Raises:
-            BadOption: a value is out of bounds.
+            BadOption: a value is invalid.
         """
         _check_amount("done", done)
         if total is not None:
@@ -144,19 +182,24 @@ def _check_amount(name: str, amount: float) -> None:
 #: Set around each run; a thread or a coroutine sees its own.
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
 #: Set while a worker imports the app. Every enqueue calls it first.
-ON_ENQUEUE: ContextVar[Callable[[], None] | None] = ContextVar("dibs-on-enqueue", default=None)
+IMPORT_WARNING: ContextVar[Callable[[], None] | None] = ContextVar("dibs-import-warning", default=None)
 
 
 def current_job() -> CurrentJob:
-    """Return the job that is running here.
+    """Return the job that is running in this thread or coroutine.
 
     Raises:
-        UsageError: no job is: the function was called, not run by a worker.
+        UsageError: no job is running, for example because the task was called directly.
     """
     try:
         return RUNNING.get()
     except LookupError:
         raise UsageError("No job is running here: current_job() works inside a task that a worker runs.") from None
+
+
+def message_of(job: CurrentJob) -> Message:
+    """Return the running job's message, for integrations."""
+    return job._message  # noqa: SLF001 -- not part of the public interface
 
 
 def watch_here() -> Watch | None:

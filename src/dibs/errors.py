@@ -37,7 +37,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
-from dibs.model.raised import raised_in
+from dibs.model.raised import error_class, raised_in
 
 if TYPE_CHECKING:
     from dibs.model.message import Delivery
@@ -111,6 +111,8 @@ class JobFailed(ResultError):
         super().__init__(f"{text}: {said}" if said else f"{text}.", id=id)
         #: The exception's type, without its module; "" where none was raised.
         self.type_name = name
+        #: The exception's full class path, as in `shop.errors.OutOfStock`; None if nothing was raised.
+        self.error_class = error_class(error)
         #: What the exception said; where none was raised, what was written down instead. "" for a private task.
         self.message = message
         #: Why it was set aside: one of `Reason`.

@@ -1,4 +1,4 @@
-"""Spans of OpenTelemetry from enqueue to run. Needs `dibs[otel]`; where spans go is the user's own SDK's matter.
+"""OpenTelemetry spans from enqueue to run. Needs the `otel` extra; the application's SDK exports the spans.
 
     from dibs.otel import instrument
 
@@ -6,27 +6,32 @@
     instrument(app)
 
 The names follow OpenTelemetry's semantic conventions for messaging. The context travels in the message's headers, as
-W3C `traceparent` and `tracestate`, on every broker; so it comes from, and goes to, programs in other languages too.
+W3C `traceparent` and `tracestate`, on every broker, so traces continue in programs in other languages.
 """
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
 
 import msgspec
-from opentelemetry import trace
-from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, StatusCode, Tracer, TracerProvider
-from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from dibs.app import Dibs
-from dibs.execution.exits import is_success
-from dibs.execution.run import Call
+from dibs.current import CurrentJob, message_of
+from dibs.execution.hooks import Around, Integration, Send
 from dibs.model.message import Message
 from dibs.model.url import PORTS, parse
 from dibs.outcome import Retry
+from dibs.text.extras import install_command
+
+try:
+    from opentelemetry import trace
+    from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, StatusCode, Tracer, TracerProvider
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ModuleNotFoundError as missing:
+    raise ModuleNotFoundError(
+        f"OpenTelemetry is not installed. Install it: {install_command('otel')}", name=missing.name
+    ) from missing
 
 #: dibs' entry in `tracestate`: the span of the run before this one.
 _OWN = "dibs"
@@ -34,13 +39,14 @@ _PROPAGATOR = TraceContextTextMapPropagator()
 
 
 def instrument(app: Dibs, *, tracer_provider: TracerProvider | None = None) -> None:
-    """Make spans of what `app` hands over and of what is run of it, here and in its workers.
+    """Create a span for each enqueue and each run of an app's jobs and plain messages.
 
     Args:
-        app: the app; call this beside its definition, so that workers do too.
-        tracer_provider: where spans go; else the global one, which may be set later.
+        app: the app. Call this next to its definition, so that workers call it too.
+        tracer_provider: the provider of the spans. Default: the global one, which may be set later.
     """
-    app.tracing = Tracing(app, tracer_provider)
+    tracing = Tracing(app, tracer_provider)
+    app._hooks.install("otel", Integration(Around(tracing.process), around_send=tracing.send))  # noqa: SLF001
 
 
 class Tracing:
@@ -52,8 +58,8 @@ class Tracing:
         #: What all spans say of the broker, and its URL: an app may be given another one.
         self._broker: tuple[str, dict[str, str | int]] = ("", {})
 
-    def send(self, messages: Sequence[Message], send: Callable[[Sequence[Message]], None]) -> None:
-        """Hand messages over, each with a span that it carries along."""
+    def send(self, send: Send, messages: Sequence[Message]) -> None:
+        """Send messages, each with the context of a new span."""
         spans = [
             self._tracer.start_span(
                 f"send {message.queue}", kind=SpanKind.PRODUCER, attributes=self._attributes(message, "send")
@@ -70,9 +76,10 @@ class Tracing:
             for span in spans:
                 span.end()
 
-    def begin(self, call: Call) -> Call:
-        """Return the call such that running it is a span, and a further attempt knows of it."""
-        message = call.message
+    @contextmanager
+    def process(self, job: CurrentJob) -> Iterator[None]:
+        """Wrap a run in a span, to which the next attempt will link."""
+        message = message_of(job)
         headers = {name: value for name, value in message.headers.items() if isinstance(value, str)}
         sent = _PROPAGATOR.extract(headers)
         origin = trace.get_current_span(sent).get_span_context()
@@ -83,9 +90,16 @@ class Tracing:
             attributes={**self._attributes(message, "process"), "dibs.job.attempt": message.attempt},
             links=_former(origin),
         )
-        run = _Run(span, is_private=message.is_private)
-        function = run.around_coroutine(call.function) if call.is_async else run.around(call.function)
-        return msgspec.structs.replace(call, function=function, message=_mark(message, origin, span))
+        _mark(message, origin, span)
+        with trace.use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
+            try:
+                yield
+            except Retry as asked:  # a request, not an error
+                span.add_event("retry", {} if message.is_private else {"dibs.reason": str(asked)})
+                raise
+            except BaseException as error:
+                _fail(span, error, is_private=message.is_private)
+                raise
 
     def _attributes(self, message: Message, operation: str) -> dict[str, str | int]:
         if self._broker[0] != self._app.url:
@@ -128,61 +142,20 @@ def _former(origin: SpanContext) -> list[Link]:
     return [Link(former)] if former.is_valid else []
 
 
-def _mark(message: Message, origin: SpanContext, span: Span) -> Message:
-    """Return the message such that, should it come again, it tells of this run; its parent stays who sent it."""
+def _mark(message: Message, origin: SpanContext, span: Span) -> None:
+    """Add this run's span to the headers that a retry will have. The sender's span stays the parent."""
     own = span.get_span_context()
     if not origin.is_valid or not own.is_valid or own.trace_id != origin.trace_id:
-        return message
+        return
     state = origin.trace_state
     if _OWN in state:  # else deleting it is worth a warning to OpenTelemetry
         state = state.delete(_OWN)
     state = state.add(_OWN, f"{own.span_id:016x}")
-    return msgspec.structs.replace(message, headers={**message.headers, "tracestate": state.to_header()})
-
-
-class _Run:
-    """One run within its span."""
-
-    def __init__(self, span: Span, *, is_private: bool) -> None:
-        self._span = span
-        self._is_private = is_private
-
-    def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
-        def run(*args: Any, **kwargs: Any) -> Any:
-            __tracebackhide__ = True
-            with self._current():
-                return function(*args, **kwargs)
-
-        return run
-
-    def around_coroutine(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
-        async def run(*args: Any, **kwargs: Any) -> Any:
-            __tracebackhide__ = True
-            with self._current():
-                return await function(*args, **kwargs)
-
-        return run
-
-    @contextmanager
-    def _current(self) -> Iterator[None]:
-        """Have the span be the current one while the task runs, and end with it."""
-        span = self._span
-        with trace.use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
-            try:
-                yield
-            except Retry as asked:  # a task's own word, and no error of it
-                span.add_event("retry", {} if self._is_private else {"dibs.reason": str(asked)})
-                raise
-            except BaseException as error:
-                if not is_success(error):
-                    _fail(span, error, is_private=self._is_private)
-                raise
+    message.headers["tracestate"] = state.to_header()
 
 
 def _fail(span: Span, error: BaseException, *, is_private: bool = False) -> None:
-    """Record an error on a span; of a private job's nothing but what kind it is."""
+    """Record an error on a span. For a private job, record only its class."""
     name = type(error).__qualname__
     span.set_attribute("error.type", name)
     if is_private:

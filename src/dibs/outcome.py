@@ -72,6 +72,8 @@ class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
     #: How many executors and workers it has killed by now; None: as many as its message says.
     crashes: int | None = None
     run: Run | None = None
+    #: The jobs of `on_dead`, which the broker stores together with the death.
+    follow_ups: tuple[Message, ...] = ()
 
 
 class Cancelled(msgspec.Struct, frozen=True, tag="cancelled", array_like=True):

@@ -208,14 +208,13 @@ def test_strangers_headers_make_no_trouble(traced: Traced) -> None:
     traced.app.consumer("plain")(heard.append)
     broken = {"tracestate": "dibs=zz, =,,", "number": 3}
     traced.app.send("plain", "x", headers=broken)
-    sent = traced.app.tracing
-    traced.app.tracing = None
+    sent = traced.app._hooks.integrations.pop("otel")
     for state in ("dibs=zz", "dibs=-1", "dibs=" + "f" * 40, "=,"):
         parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
         traced.app.send("plain", "x", headers={"traceparent": parent, "tracestate": state})
     traced.app.send("plain", "x", headers={"traceparent": "nonsense"})
     traced.app.send("plain", "x", headers={"traceparent": ["00"]})
-    traced.app.tracing = sent
+    traced.app._hooks.integrations["otel"] = sent
 
     traced.app.drain()
 

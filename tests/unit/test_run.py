@@ -26,7 +26,7 @@ from dibs import (
     UsageError,
     current_job,
 )
-from dibs.execution.run import Call, Runner, Unwatched
+from dibs.execution.run import Call, Unwatched
 from dibs.model.message import now_ms
 from dibs.model.raised import raised_in
 from dibs.outcome import ERROR_BYTES, RESULT_BYTES
@@ -36,11 +36,10 @@ class Stage:
     """An app with one task, and a runner for its messages."""
 
     def __init__(self, *, unknown_task_limit: float = 3600.0) -> None:
-        self.app = Dibs("memory://")
-        self._limit = unknown_task_limit
+        self.app = Dibs("memory://", unknown_task_limit=unknown_task_limit)
 
     def run(self, message: Message) -> Outcome:
-        begun = Runner(self.app.tasks, self.app.listeners, unknown_task_limit=self._limit).begin(message)
+        begun = self.app._runner().begin(message)
         if not isinstance(begun, Call):
             return begun
         return asyncio.run(begun.arun(Unwatched())) if begun.is_async else begun.run(Unwatched())
@@ -278,7 +277,7 @@ def test_leaving_the_program_is_a_failure_of_the_task(stage: Stage) -> None:
 def test_an_interrupt_of_the_tasks_own_is_a_failure_unless_it_is_to_pass(stage: Stage) -> None:
     stage.app.task(name="work", retries=0)(raising(KeyboardInterrupt()))
     message = Message(body=b"{}", queue="default", id="1", task="work")
-    call = Runner(stage.app.tasks, {}, unknown_task_limit=1).begin(message)
+    call = stage.app._runner().begin(message)
     assert isinstance(call, Call)
 
     assert isinstance(call.run(Unwatched()), Dead)
@@ -305,7 +304,7 @@ def test_a_run_that_is_cancelled_is_seen_cancelled(stage: Stage) -> None:
 
     stage.app.task(name="long")(work)
     message = Message(body=b"{}", queue="default", id="1", task="long")
-    call = Runner(stage.app.tasks, {}, unknown_task_limit=1).begin(message)
+    call = stage.app._runner().begin(message)
     assert isinstance(call, Call)
 
     async def cancel_it() -> None:

@@ -1,4 +1,4 @@
-"""Running what is ready in this process: the worker of a test."""
+"""Runs the ready jobs in this process, in place of a worker. For tests."""
 
 from __future__ import annotations
 
@@ -14,33 +14,32 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
-from dibs.execution.run import Call, Runner, Unwatched
+from dibs.execution.run import Call, Unwatched
+from dibs.execution.runner import Runner
 from dibs.ledger.life import Note
-from dibs.model.message import Delivery, now_ms
-from dibs.outcome import Cancelled, Outcome, Released, Run
+from dibs.model.deaths import with_follow_ups
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 
-#: Seconds of silence before RabbitMQ, which pushes what it has, is asked whether there is more; and for how long it
-#: may say so and send nothing.
+#: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
 _SILENCE, _PATIENCE = 0.1, 10.0
 #: Seconds between two checks whether the draining thread has finished.
 _POLL = 0.002
 
 
-def drain(broker: Broker, queues: Sequence[str], runner: Runner, lifespan: Lifespan) -> list[Outcome]:
-    """Run what is ready in these queues and return the outcomes. See `Dibs.drain`.
-
-    They are recorded with their runs and returned without: two that came to the same are to be equal.
-    """
+def drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks) -> list[Outcome]:
+    """Run the ready jobs of these queues and return their outcomes. See `Dibs.drain`."""
     stop = Event()
     if not _has_running_loop():
-        return _drain(broker, queues, runner, lifespan, stop)
+        return _drain(broker, queues, runner, hooks, stop)
     gate: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
             # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
-            outcomes = thread.submit(lambda: _drain(broker, queues, runner, lifespan, stop) if gate.get() else [])
+            outcomes = thread.submit(lambda: _drain(broker, queues, runner, hooks, stop) if gate.get() else [])
             gate.put(True)
             while not outcomes.done():
                 time.sleep(_POLL)  # a wait for a lock misses a signal that comes just before it, or to another thread
@@ -58,16 +57,28 @@ def _has_running_loop() -> bool:
     return True
 
 
-def _drain(broker: Broker, queues: Sequence[str], runner: Runner, lifespan: Lifespan, stop: Event) -> list[Outcome]:
+def _drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, stop: Event) -> list[Outcome]:
+    lifespan = Lifespan(hooks.on_start, hooks.on_stop)
     consumer = broker.consume(queues, limit=1)
-    context = copy_context()  # what the start hooks set in it, each job sees in a copy
+    context = copy_context()  # each job gets a copy, with the variables that the start hooks set
     try:
         with asyncio.Runner() as loop:
             loop.run(lifespan.start(), context=context)
             outcomes = []
+            expected: set[str] = set()
             try:
-                while not stop.is_set() and (delivery := _next(broker, consumer, queues)):
-                    outcomes.append(_without_run(_run(runner, loop, context, consumer, delivery)))
+                while not stop.is_set():
+                    if delivery := _next(broker, consumer, queues):
+                        outcome = _run(runner, hooks, loop, context, consumer, delivery=delivery)
+                        outcomes.append(_comparable(outcome))
+                        expected.discard(delivery.message.id)
+                        expected.update(message.id for message in _ready_after(outcome))
+                    elif expected:  # the broker may still be storing them, and `close` waits for that
+                        expected.clear()
+                        consumer.close()
+                        consumer = broker.consume(queues, limit=1)
+                    else:
+                        break
             finally:
                 loop.run(lifespan.stop(), context=context)
             return outcomes
@@ -75,9 +86,15 @@ def _drain(broker: Broker, queues: Sequence[str], runner: Runner, lifespan: Life
         consumer.close()
 
 
+def _ready_after(outcome: Outcome) -> Sequence[Message]:
+    if isinstance(outcome, RetryIn) and not outcome.delay:
+        return (outcome.message,)
+    return outcome.follow_ups if isinstance(outcome, Dead) else ()
+
+
 def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery | None:
     """Return the next ready delivery; None when the queues are empty."""
-    is_pushed = not broker.capabilities.has_atomic_settle
+    is_pushed = broker.capabilities.pushes_deliveries
     deadline = time.monotonic() + _PATIENCE
     is_empty = not is_pushed
     check = DrainCheck(broker, queues)
@@ -90,11 +107,13 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
             return received[0]
         if is_empty or time.monotonic() > deadline:
             return None
-        # What was sent before that is here after one more silence.
+        # A delivery that was sent before the count arrives during one more wait.
         is_empty = check.poll()
 
 
-def _run(runner: Runner, loop: asyncio.Runner, context: Context, consumer: Consumer, delivery: Delivery) -> Outcome:
+def _run(
+    runner: Runner, hooks: Hooks, loop: asyncio.Runner, context: Context, consumer: Consumer, *, delivery: Delivery
+) -> Outcome:
     outcome: Outcome = Released()
     started = now_ms()
     try:
@@ -106,6 +125,8 @@ def _run(runner: Runner, loop: asyncio.Runner, context: Context, consumer: Consu
             outcome = _run_async(loop, begun, context.copy())
         else:
             outcome = context.copy().run(begun.run, Unwatched(), passing=(KeyboardInterrupt,))
+        if isinstance(outcome, Dead):
+            outcome = with_follow_ups(outcome, delivery.message, hooks.on_dead)
     except (KeyboardInterrupt, SystemExit):
         consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
         raise
@@ -135,5 +156,8 @@ def _run_async(loop: asyncio.Runner, call: Call, context: Context) -> Outcome:
                 raise
 
 
-def _without_run(outcome: Outcome) -> Outcome:
+def _comparable(outcome: Outcome) -> Outcome:
+    """Remove the times and the new ids, so that tests can compare outcomes."""
+    if isinstance(outcome, Dead):
+        return msgspec.structs.replace(outcome, run=None, follow_ups=())
     return outcome if isinstance(outcome, Released) else msgspec.structs.replace(outcome, run=None)

@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from dibs.errors import BadTask
+from dibs.execution.hooks import name_of
+from dibs.functions.function import is_async, signature_of
 
 Hook = Callable[[], Any]
 
@@ -62,20 +64,33 @@ class Lifespan:
             self._stack.enter_context(made)
 
 
-def check_hook(hook: Hook) -> None:
-    """Raise if calling `hook` would do nothing.
-
-    Raises:
-        BadTask: it is a generator, or can't be called.
-    """
-    name = getattr(hook, "__qualname__", repr(hook))
+def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
+    """Raise `BadTask` if calling a hook would fail or do nothing. A hook with an `argument` is never awaited."""
+    name = name_of(hook)
     if not callable(hook):
-        raise BadTask(f"{name} is no function, so it can't be a hook.")
+        raise BadTask(f"A hook must be a function, and this {name} is not a function.")
+    if argument and is_async(hook):
+        raise BadTask(
+            f"The hook {name} is a coroutine function, but is never awaited. Use a plain function, or "
+            "@asynccontextmanager for an around hook."
+        )
+    if argument and not _takes_one_argument(hook):
+        raise BadTask(f"The hook {name} must take one argument: {argument}.")
     if inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook):
         raise BadTask(
             f"{name} is a generator: calling it runs nothing of it. Decorate it with @contextmanager or "
             "@asynccontextmanager."
         )
+
+
+def _takes_one_argument(hook: Callable[..., Any]) -> bool:
+    try:
+        signature_of(hook).bind(None)
+    except TypeError:
+        return False
+    except ValueError:
+        return True  # a built-in without a signature
+    return True
 
 
 async def _call(hook: Hook) -> None:

@@ -7,21 +7,24 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dibs.current import RUNNING, CurrentJob, Watch
 from dibs.errors import BadArguments, ResultPending
+from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import FORKS, exit_child, is_success
+from dibs.execution.hooks import Hooks
 from dibs.execution.lazy import Body, find_unevaluated
-from dibs.functions.function import Unreadable
 from dibs.job import Prepared
-from dibs.listener import Listener
 from dibs.model import codec
 from dibs.model.message import Message, now_ms
+from dibs.model.options import ErrorKinds, Policy
+from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
@@ -36,15 +39,12 @@ from dibs.outcome import (
     Run,
     clip_error,
 )
-from dibs.task import AnyTask, ErrorKinds, Policy
 from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT, one_line
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-#: A job of an unknown task waits at least and at most so long between tries, in seconds.
-_UNKNOWN_WAITS = (1.0, 60.0)
 #: How much is shown of a result that is too large to be kept, in characters.
 _SHOWN = 200
 #: Seconds in which a job that is over is known to be, or another process may run it.
@@ -63,6 +63,11 @@ class Unwatched:
 
     keeps_log = False
     is_cancelled = False
+
+    @property
+    def worker(self) -> str:
+        """The name of this process."""
+        return f"{os.uname().nodename}:{os.getpid()}"
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call the function."""
@@ -112,6 +117,8 @@ class Call(msgspec.Struct, frozen=True):
     is_async: bool
     #: Set if decorators wrap the function.
     body: Body | None = None
+    #: Set if `around` hooks wrap the run.
+    hooks: Hooks | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a plain function and judge how it ended.
@@ -122,12 +129,16 @@ class Call(msgspec.Struct, frozen=True):
                 executor has no terminal, so there it can only be the task's own doing.
         """
         __tracebackhide__ = True
-        token = RUNNING.set(CurrentJob(self.message, watch))
+        job = CurrentJob(self.message, watch)
+        token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
             self.body.begin()
         try:
-            result = watch.call(self.function, self.args, self.kwargs)
+            if self.hooks is None:
+                result = watch.call(self.function, self.args, self.kwargs)
+            else:
+                result = watch.call(call_inside, (self.hooks.arounds, job, self.function, self.args, self.kwargs), {})
         except BaseException as error:
             if FORKS.depth != depth:
                 exit_child(error)
@@ -155,12 +166,16 @@ class Call(msgspec.Struct, frozen=True):
         import asyncio  # noqa: PLC0415 -- who runs this has it imported
 
         __tracebackhide__ = True
-        token = RUNNING.set(CurrentJob(self.message, watch))
+        job = CurrentJob(self.message, watch)
+        token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
             self.body.begin()
         try:
-            result = await self.function(*self.args, **self.kwargs)
+            if self.hooks is None:
+                result = await self.function(*self.args, **self.kwargs)
+            else:
+                result = await await_inside(self.hooks.arounds, job, self.function, self.args, self.kwargs)
         except BaseException as error:
             if FORKS.depth != depth:
                 exit_child(error)
@@ -216,7 +231,12 @@ class Call(msgspec.Struct, frozen=True):
         run = _over(watch, started)
         if watch.is_cancelled:
             return Cancelled(run)
-        return self._done(None, run) if is_success(error) else self.judge(error, run)
+        outcome = self._done(None, run) if is_success(error) else self.judge(error, run)
+        if self.hooks is not None and isinstance(outcome, Dead):
+            for integration in self.hooks.integrations.values():
+                if integration.on_failure is not None:
+                    integration.on_failure(CurrentJob(self.message, watch), error)
+        return outcome
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:
         """Return the outcome of a function that returned before its work had started."""
@@ -250,128 +270,6 @@ def overtime_text(timeout: float) -> str:
     return f"The job ran longer than its time limit of {timeout:g} s."
 
 
-class Runner:
-    """Finds the function for a message. Shared by the threads of an executor; holds no state of a run."""
-
-    def __init__(
-        self, tasks: Mapping[str, AnyTask], listeners: Mapping[str, Listener], *, unknown_task_limit: float
-    ) -> None:
-        self._tasks = tasks
-        self._listeners = listeners
-        self._unknown_task_limit = unknown_task_limit
-        self._task_bodies = {name: Body.of(task.function) for name, task in tasks.items()}
-        self._listener_bodies = {queue: Body.of(listener.function) for queue, listener in listeners.items()}
-
-    def begin(self, message: Message) -> Call | Outcome:
-        """Return the call that a message asks for, or what becomes of it where there is none to make."""
-        if message.expires is not None and (late := now_ms() - message.expires) > 0:
-            return _expired(message, late / 1000)
-        if message.task is None:
-            return self._begin_plain(message)
-        task = self._tasks.get(message.task)
-        if task is None:
-            return self._begin_plain(message) if self._is_plain(message) else self._unknown(message, message.task)
-        try:
-            args, kwargs = task.signature.decode(message.body)
-        except Unreadable as error:
-            return Dead("unreadable", clip_error(str(error)))
-        except BadArguments as error:
-            return Dead("bad-arguments", clip_error(str(error)))
-        body = self._task_bodies.get(message.task)
-        return Call(message, task.function, args, kwargs, task.policy, task.is_async, body)
-
-    def _is_plain(self, message: Message) -> bool:
-        """Tell whether a message with an unknown `type` is another program's message for an `@app.consumer`."""
-        return (
-            "type" in message.properties
-            and message.queue in self._listeners
-            and all(task.options.queue != message.queue for task in self._tasks.values())
-        )
-
-    def _begin_plain(self, message: Message) -> Call | Outcome:
-        listener = self._listeners.get(message.queue)
-        if listener is None:
-            return Dead(
-                "no-consumer",
-                f"A plain message (it names no task) for queue {message.queue!r}, for which this worker has no "
-                "@app.consumer.",
-            )
-        given = message
-        if message.headers or message.properties:  # what the function does to its own is not to come again
-            from copy import deepcopy  # noqa: PLC0415 -- few need it
-
-            headers, properties = deepcopy(message.headers), deepcopy(message.properties)
-            given = msgspec.structs.replace(message, task=None, headers=headers, properties=properties)
-        return Call(
-            message=message,
-            function=listener.function,
-            args=(given,),
-            kwargs={},
-            policy=listener.policy,
-            is_async=listener.is_async,
-            body=self._listener_bodies.get(message.queue),
-        )
-
-    def _unknown(self, message: Message, name: str) -> Outcome:
-        """Give the job back for a while: in a rolling deployment another worker knows the task."""
-        now = now_ms()
-        since = min(message.unknown_since or now, now)  # a stranger's may lie in the future, and would never be over
-        waited = (now - since) / 1000
-        text = (
-            f"Job {message.id} names task {name!r}, which no worker that saw it knows. Import the module that "
-            "defines it in the one that the worker is given. This one knows "
-            f"{', '.join(sorted(self._tasks)) or 'none'}."
-        )
-        if waited >= self._unknown_task_limit:
-            return Dead("unknown-task", clip_error(text))
-        shortest, longest = _UNKNOWN_WAITS
-        delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
-        return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
-
-
-def _expired(message: Message, late: float) -> Dead:
-    """Return what becomes of a job that could have been started only so many seconds too late."""
-    if message.error is None:
-        return Dead("expired", f"Expired {late:.1f} s before a worker was free to start it.")
-    # Below what went wrong before, as Python prints an exception's notes. A job that has failed stays one that has.
-    text = f"{message.error.rstrip()}\nExpired {late:.1f} s before it could be tried again."
-    return Dead("failed" if message.attempt > 1 else "expired", clip_error(text))
-
-
-class Tracing(Protocol):
-    """Follows runs. It is `dibs.otel` that does."""
-
-    def begin(self, call: Call) -> Call:
-        """Return the call such that it is followed."""
-        ...
-
-
-class TracedRunner(Runner):
-    """One whose calls are followed."""
-
-    def __init__(self, *registered: Any, tracing: Tracing, unknown_task_limit: float) -> None:
-        super().__init__(*registered, unknown_task_limit=unknown_task_limit)
-        self._tracing = tracing
-
-    def begin(self, message: Message) -> Call | Outcome:
-        """Find the call, and have it followed."""
-        begun = super().begin(message)
-        return self._tracing.begin(begun) if isinstance(begun, Call) else begun
-
-
-def make_runner(
-    tasks: Mapping[str, AnyTask],
-    listeners: Mapping[str, Listener],
-    tracing: Tracing | None,
-    *,
-    unknown_task_limit: float,
-) -> Runner:
-    """Return what finds the functions of an app; without tracing a job pays nothing for it."""
-    if tracing is None:
-        return Runner(tasks, listeners, unknown_task_limit=unknown_task_limit)
-    return TracedRunner(tasks, listeners, tracing=tracing, unknown_task_limit=unknown_task_limit)
-
-
 def _over(watch: Watch, started: int) -> Run:
     """Return the record of a run that is over just now."""
     return Run(started, now_ms(), watch.lines())
@@ -397,4 +295,7 @@ def _describe(error: BaseException) -> str:
     trace = error.__traceback__
     while trace is not None and "__tracebackhide__" in trace.tb_frame.f_code.co_varnames:
         trace = trace.tb_next
-    return clip_error("".join(traceback.format_exception(type(error), error, trace)))
+    kind = type(error)
+    whole, path = "".join(traceback.format_exception(kind, error, trace)), f"{kind.__module__}.{kind.__qualname__}"
+    text = clip_error(whole)
+    return text if error_class(text) == path else clip_error(f"{whole.rstrip()}{CLASS_LINE}{path}\n")

@@ -16,13 +16,15 @@ from typing import Any
 
 import msgspec
 
-from dibs.errors import BadArguments, BadTask
+from dibs.errors import BadArguments, BadOption, BadTask
 from dibs.functions.module import MAIN, name_program
 from dibs.model import textual
 from dibs.model.codec import ENCODER, SCALARS, contains_nan, find_non_json, no_json_form, one_line
 from dibs.text import habits, notices
 
 _Kind = inspect.Parameter
+#: Takes the positional and keyword arguments of a call, and returns some of them by name.
+Selector = Callable[[Sequence[Any], Mapping[str, Any]], dict[str, Any]]
 
 
 class Unreadable(Exception):
@@ -94,6 +96,37 @@ class Signature:
             if not is_flat and self._loose and find_non_json([*args, *kwargs.values()]):
                 self._warn_of_changes(args, kwargs)
         return body
+
+    def select(self, option: str, names: str | Sequence[str]) -> Selector:
+        """Return a function that picks the arguments of these parameters from a valid call, defaults included.
+
+        Raises:
+            BadOption: a name is not a parameter.
+        """
+        known = [name for name in self._signature.parameters if name not in (self._rest, self._others)]
+        places = []
+        for name in names if isinstance(names, list | tuple | set | frozenset) else [names]:
+            if not isinstance(name, str) or name not in known:
+                raise BadOption(
+                    f"{option}={name!r} is not a parameter of task {self._name}. Give one name or a tuple of names "
+                    f"from: {', '.join(known) or '(no parameters)'}."
+                )
+            position = self._positional.index(name) if name in self._positional else sys.maxsize
+            places.append((name, position, self._signature.parameters[name].default))
+        return lambda args, kwargs: {
+            name: args[position] if position < len(args) else kwargs.get(name, default)
+            for name, position, default in places
+        }
+
+    def expect_one(self, kind: type) -> None:
+        """Decode the first argument as `kind`, whatever the annotations say.
+
+        Raises:
+            BadTask: the function cannot be called with one argument.
+        """
+        if 1 not in self._fitting:
+            raise BadTask(f"{self._name}{self._signature} must take one argument, the {kind.__name__}.")
+        vars(self)["_hints"] = {self._names(1)[0]: kind}
 
     def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]

@@ -13,6 +13,8 @@ from typing import Any, Literal
 import msgspec
 
 from dibs.errors import BadArguments
+from dibs.model.headers import PREFIX
+from dibs.model.limits import find_amqp_change
 from dibs.model.textual import is_textual
 
 #: Values of these types come back from JSON as they were, without an annotation.
@@ -76,7 +78,7 @@ def check_headers(headers: Mapping[str, Any]) -> None:
         BadArguments: a name is dibs' own or no text, or a value has no JSON form or a number of over 64 bits.
     """
     for name, value in headers.items():
-        if not isinstance(name, str) or not name or name.startswith("dibs-"):
+        if not isinstance(name, str) or not name or name.startswith(PREFIX):
             raise BadArguments(f"Header {name!r}: a header's name is a text that does not begin with 'dibs-'.")
         try:
             encode(value)
@@ -84,6 +86,31 @@ def check_headers(headers: Mapping[str, Any]) -> None:
             raise BadArguments(f"Header {name!r}: {error}") from None
         if any(isinstance(leaf, int) and not -(2**63) <= leaf < 2**64 for leaf in _leaves(value)):
             raise BadArguments(f"Header {name!r}: a whole number of over 64 bits. Send it as text.")
+
+
+def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a deep copy of a job's headers, as every broker will deliver them.
+
+    Raises:
+        BadArguments: a name is invalid, or a value would arrive changed.
+    """
+    check_headers(headers)
+    for name, header in headers.items():
+        pending = [header]
+        for value in pending:
+            if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+                pending += value.values()
+            elif isinstance(value, list | tuple):
+                pending += value
+            elif not isinstance(value, str | int | float | None):
+                raise BadArguments(
+                    f"Header {name!r}: this {type(value).__name__} is not a JSON value. Use str, int, float, bool, "
+                    "None, lists, and dicts with str keys."
+                )
+    copied: dict[str, Any] = decode(encode(dict(headers)))
+    if change := find_amqp_change(copied):
+        raise BadArguments(change)
+    return copied
 
 
 def _to_json(value: Any) -> Any:

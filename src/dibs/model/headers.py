@@ -13,6 +13,12 @@ from typing import Any
 PREFIX = "dibs-"
 #: A table of names and texts.
 TAGS = "dibs-tags"
+#: The time limit of this job in seconds, instead of its task's; 0 means no limit.
+TIMEOUT = "dibs-timeout"
+#: The number of retries of this job, instead of its task's.
+RETRIES = "dibs-retries"
+#: Marks a job of `on_dead`, so that its death triggers nothing, even in a worker that does not know its task.
+ON_DEAD = "dibs-on-dead"
 
 MAX_TAGS = 16
 #: In characters.

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dibs.errors import MessageTooLarge
+from dibs.model.headers import TAGS
 from dibs.model.message import Message
 
 #: The sender's headers and properties together: half an AMQP frame, which leaves room for dibs' own headers.
@@ -21,6 +22,8 @@ _NAME_BYTES = 255
 
 def check_headers(message: Message) -> None:
     """Raise `MessageTooLarge` if the headers are too large or nested too deeply."""
+    if message.headers.keys() == {TAGS} and not message.properties:
+        return  # tags have smaller limits of their own
     size = sum(1 + _text_bytes(value) for value in message.properties.values())
     for name, header in message.headers.items():
         size += 1 + _text_bytes(name)

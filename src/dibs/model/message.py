@@ -198,6 +198,15 @@ def is_its_own(id: str, enqueued: int) -> bool:  # noqa: A002 -- the word of the
     return -_AT_ONCE - 1000 * (enqueued % 1000 == 0) < since < _AT_ONCE
 
 
+def enqueue_time(message: Message) -> dt.datetime | None:
+    """Return when a message was enqueued. RabbitMQ keeps only the second if the id contains the millisecond."""
+    if (enqueued := message.enqueued) is None:
+        return None
+    if enqueued % 1000 == 0 and is_its_own(message.id, enqueued):
+        enqueued = _made(message.id[:13]) or enqueued
+    return dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=enqueued)
+
+
 @functools.lru_cache(16)  # ids that are made together share it
 def _made(begin: str) -> int | None:
     """Return the time that a UUIDv7 begins with, in ms since 1970."""

@@ -47,6 +47,9 @@ _OPTIONS: Advice = {
     "args kwargs": "task.enqueue(*args, **kwargs)",
     "retries max_retries retry retry_kwargs": "@app.task(retries=...)",
     "timeout time_limit soft_time_limit job_timeout": "@app.task(timeout=...)",
+    "headers meta": "task.using(headers=...).enqueue(...)",
+    "tags": "task.using(tags=...).enqueue(...) or @app.task(tags=...)",
+    "on_failure link_error": "@app.on_dead",
     "autoretry_for": "@app.task(retry_on=...)",
     "throws dont_autoretry_for": "@app.task(bury_on=...)",
     "retry_backoff retry_backoff_max default_retry_delay min_backoff max_backoff": (

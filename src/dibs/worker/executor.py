@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 from dibs.app import Dibs
 from dibs.execution.lifespan import Lifespan
-from dibs.execution.run import Call, make_runner
+from dibs.execution.run import Call
 from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
 from dibs.worker.alarms import Alarms
@@ -42,8 +42,7 @@ class Executor:
         self.alarms = Alarms()
         self.teller = Teller(line, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
-        limit = app.unknown_task_limit
-        self.runner = make_runner(app.tasks, app.listeners, app.tracing, unknown_task_limit=limit)
+        self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
         self._app = app
 
     @property
@@ -77,6 +76,7 @@ class Executor:
                 may_declare=app.may_declare,
                 queues=app.declared(),
                 tasks=sorted(app.tasks),
+                on_dead=app._hooks.on_dead,  # noqa: SLF001
             )
         )
 
@@ -88,7 +88,13 @@ class Executor:
     def run(self, start: Start, interrupter: Interrupter) -> Outcome:
         """Run a job whose function is plain, in a context of its own: what it sets there is not the next one's."""
         begun = self.runner.begin(start.message)
-        return copy_context().run(self.call, start.number, begun, interrupter) if isinstance(begun, Call) else begun
+        if not isinstance(begun, Call):
+            return begun
+        if begun.is_async:  # `find_task` has loaded the app's first coroutine function
+            from dibs.execution.blocking import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
+
+            begun = as_plain(begun)
+        return copy_context().run(self.call, start.number, begun, interrupter)
 
     def call(self, number: int, call: Call, interrupter: Interrupter) -> Outcome:
         """Run a plain function, within its time limit if it has one."""

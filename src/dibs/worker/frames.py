@@ -13,6 +13,7 @@ import msgspec
 
 from dibs.brokers.contract import Queue
 from dibs.ledger.life import Note
+from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 
@@ -70,6 +71,7 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     queues: list[Queue]
     #: Names of its tasks.
     tasks: list[str]
+    on_dead: list[DeathHandler] = []
 
 
 class Refused(msgspec.Struct, frozen=True, tag=5, array_like=True):

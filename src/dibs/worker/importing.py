@@ -10,7 +10,7 @@ import traceback
 from contextlib import suppress
 
 from dibs.app import Dibs
-from dibs.current import ON_ENQUEUE
+from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.execution.loading import load_app
 from dibs.worker.line import Line
@@ -28,12 +28,12 @@ def import_app(place: str, url: str | None, line: Line) -> Dibs:
     warn = functools.cache(line.warn)
     is_importing = True
     # A thread that the module starts may keep a copy of the context, so resetting the variable is not enough.
-    token = ON_ENQUEUE.set(lambda: warn(_ENQUEUES, _importing_line()) if is_importing else None)
+    token = IMPORT_WARNING.set(lambda: warn(_ENQUEUES, _importing_line()) if is_importing else None)
     try:
         app = load_app(place)
     finally:
         is_importing = False
-        ON_ENQUEUE.reset(token)
+        IMPORT_WARNING.reset(token)
     url = url or absolute_url(app)
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable

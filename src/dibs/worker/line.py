@@ -37,6 +37,8 @@ class Line:
     def __init__(self, descriptor: int, permits: int) -> None:
         self._socket = socket.socket(fileno=descriptor)
         self._socket.set_inheritable(False)
+        #: The supervisor's name.
+        self.worker = f"{socket.gethostname()}:{os.getppid()}"
         #: Held by whoever waits for frames.
         self.reading = threading.Lock()
         self._sending = threading.Lock()

@@ -13,8 +13,9 @@ from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
+from dibs.model.deaths import DeathHandler, with_follow_ups
 from dibs.model.message import Delivery
-from dibs.outcome import Done, Outcome, Released, RetryIn, Run
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 from dibs.worker.consuming import consume
 from dibs.worker.crashes import OF_ANY_CAUSE, OF_DEATHS
@@ -51,6 +52,7 @@ class Supply:
         #: Counts what was recorded; None: nobody asks.
         self.tally: Tally | None = None
         self._complaint_due = 0.0
+        self._on_dead: Sequence[DeathHandler] = ()
         #: While the broker refuses: nothing is received, and outcomes are kept.
         self.pause = Pause()
         #: Those that are consumed, as soon as the app has said which there are.
@@ -66,6 +68,7 @@ class Supply:
         """Connect to the app's broker. Raises what `consume` raises."""
         self._broker, self._consumer, self.queues = consume(ready, options)
         self.tasks = tuple(ready.tasks)
+        self._on_dead = ready.on_dead
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
         if not self._broker.capabilities.counts_deaths:
@@ -105,6 +108,8 @@ class Supply:
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Note what came of a run, to be recorded soon."""
+        if type(outcome) is Dead:
+            outcome = with_follow_ups(outcome, delivery.message, self._on_dead)
         self._outcomes.append((delivery, outcome))
         if isinstance(outcome, Done):
             self.ended[Done] += 1

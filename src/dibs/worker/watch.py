@@ -45,6 +45,11 @@ class Watch:
         #: The run was interrupted because its job is to be cancelled.
         self.is_cancelled = False
 
+    @property
+    def worker(self) -> str:
+        """The worker's name, `host:pid`."""
+        return self._line.worker
+
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call a function."""
         __tracebackhide__ = True

@@ -8,26 +8,22 @@ from typing import Any
 import msgspec
 
 from dibs.model.message import Message
-from dibs.task import Options, Policy
+from dibs.model.options import Options, Policy
 
 
 class Listener(msgspec.Struct, frozen=True):
-    """What `@app.consumer(queue)` registered."""
+    """A function registered with `@app.consumer(queue)`."""
 
     function: Callable[[Message], Any]
     policy: Policy
     options: Options
-    #: Whether a call of it has to be awaited.
+    #: Whether a call must be awaited.
     is_async: bool
 
 
 def make_listener(function: Callable[[Message], Any], policy: Policy, options: Options) -> Listener:
-    """Return a function as one that takes messages.
-
-    Raises:
-        BadTask: it can't be one.
-    """
-    from dibs.functions.function import check_function, is_async  # noqa: PLC0415 -- see there
+    """Check a function and return it as a listener, or raise `BadTask`."""
+    from dibs.functions.function import check_function, is_async  # noqa: PLC0415 -- keeps `import dibs` light
 
     check_function(function)
     return Listener(function, policy, options, is_async(function))

@@ -1,0 +1,93 @@
+"""An app's extension points: the hooks that users register, and the integrations that dibs provides."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from dibs.current import CurrentJob
+from dibs.errors import BadArguments
+from dibs.model import codec
+from dibs.model.deaths import DeathHandler
+from dibs.model.headers import user_headers
+from dibs.model.message import Message
+
+Send = Callable[[Sequence[Message]], None]
+
+
+class Around(NamedTuple):
+    """A hook that returns a context manager for each run."""
+
+    hook: Callable[[CurrentJob], Any]
+    is_for_coroutines: bool = False
+
+
+class Integration(NamedTuple):
+    """The hooks of `dibs.otel` or `dibs.sentry`."""
+
+    #: Outside of the users' hooks, so that it sees their errors.
+    around: Around
+    #: Wraps the broker's `send`, for jobs and plain messages.
+    around_send: Callable[[Send, Sequence[Message]], None] | None = None
+    #: Called in the run's context with an exception that makes the job a dead letter.
+    on_failure: Callable[[CurrentJob, BaseException], None] | None = None
+
+
+class Hooks:
+    """All hooks of one app, in the order of their registration."""
+
+    def __init__(self) -> None:
+        self.on_start: list[Callable[[], Any]] = []
+        self.on_stop: list[Callable[[], Any]] = []
+        self.on_enqueue: list[Callable[[dict[str, Any]], object]] = []
+        self.on_dead: list[DeathHandler] = []
+        self.integrations: dict[str, Integration] = {}
+        #: Outermost first.
+        self.arounds: list[Around] = []
+        #: The names of the integrations' tasks. No hook wraps them, so a broken hook cannot stop a report.
+        self.integration_tasks: set[str] = set()
+
+    def install(self, name: str, integration: Integration) -> None:
+        """Add an integration, or replace the one of that name."""
+        count = len(self.integrations)
+        self.integrations[name] = integration
+        self.arounds[:count] = [each.around for each in self.integrations.values()]
+
+    def only_integrations(self) -> Hooks | None:
+        """Return the integrations without the users' hooks, or None if there are none."""
+        hooks = Hooks()
+        for name, integration in self.integrations.items():
+            hooks.install(name, integration)
+        return hooks if hooks.arounds else None
+
+    def add_headers(self, message: Message) -> Message:
+        """Return a job's message with the headers of `on_enqueue`. Its own headers win."""
+        headers = codec.decode(codec.encode(user_headers(message.headers))) if message.headers else {}
+        for hook in self.on_enqueue:
+            try:
+                hook(headers)
+            except Exception as error:
+                blame(error, "on_enqueue", hook)
+                raise
+            try:
+                headers = codec.copy_job_headers(headers)
+            except BadArguments as error:
+                raise BadArguments(f"The on_enqueue hook {name_of(hook)} set an invalid header. {error}") from None
+        return replace(message, headers=headers | message.headers)
+
+
+def blame(error: BaseException, kind: str, hook: object) -> None:
+    """Add a hook's name to the traceback of its error."""
+    note = f"Raised by the {kind} hook {name_of(hook)}."
+    with suppress(AttributeError, TypeError):  # a frozen exception takes no note
+        if note not in getattr(error, "__notes__", ()):
+            error.add_note(note)
+
+
+def name_of(hook: object) -> str:
+    """Return the name of a function, a partial or a callable object. Its repr might show a secret."""
+    hook = getattr(hook, "func", hook)
+    return getattr(hook, "__qualname__", type(hook).__qualname__)

@@ -1,0 +1,181 @@
+"""Turns a message into the call that it asks for, or into an outcome if there is nothing to call."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import NoReturn
+
+import msgspec
+
+from dibs.errors import BadArguments, BadTask
+from dibs.execution.around import check_arounds
+from dibs.execution.hooks import Hooks, blame, name_of
+from dibs.execution.lazy import Body
+from dibs.execution.run import Call
+from dibs.functions.function import Unreadable
+from dibs.functions.listener import Listener
+from dibs.model.headers import TAGS
+from dibs.model.message import Message, now_ms
+from dibs.model.options import Policy
+from dibs.outcome import Dead, Outcome, RetryIn, clip_error
+from dibs.task import AnyTask, Task
+
+#: The shortest and the longest delay, in seconds, before a job of an unknown task is delivered again.
+_UNKNOWN_WAITS = (1.0, 60.0)
+
+
+class Runner:
+    """Finds the function for a message. Shared by the threads of an executor; holds no state of a run."""
+
+    def __init__(
+        self,
+        tasks: dict[str, AnyTask],
+        listeners: Mapping[str, Listener],
+        hooks: Hooks,
+        *,
+        find_task: Callable[[str], object] | None,
+        default_policy: Policy,
+        unknown_task_limit: float,
+    ) -> None:
+        plain = [name for name, task in tasks.items() if not task.is_async and name not in hooks.integration_tasks]
+        plain += [name_of(listener.function) for listener in listeners.values() if not listener.is_async]
+        check_arounds(hooks.arounds, plain)
+        self._tasks = tasks
+        self._listeners = listeners
+        self._hooks = hooks
+        self._find_task = find_task
+        self._default_policy = default_policy
+        self._unknown_task_limit = unknown_task_limit
+        #: The tasks whose modules are completely imported.
+        self._loaded = {name: (task, Body.of(task.function)) for name, task in tasks.items()}
+        self._loading = threading.RLock()
+        self._listener_bodies = {queue: Body.of(listener.function) for queue, listener in listeners.items()}
+
+    def begin(self, message: Message) -> Call | Outcome:
+        """Return the call that a message asks for, or its outcome if there is nothing to call."""
+        if message.expires is not None and (late := now_ms() - message.expires) > 0:
+            return _expired(message, late / 1000)
+        if message.task is None:
+            return self._begin_plain(message)
+        loaded = self._loaded.get(message.task) or self._load(message, message.task)
+        if not isinstance(loaded, tuple):
+            return loaded
+        task, body = loaded
+        try:
+            args, kwargs = task.signature.decode(message.body)
+        except Unreadable as error:
+            return Dead("unreadable", clip_error(str(error)))
+        except BadArguments as error:
+            return Dead("bad-arguments", clip_error(str(error)))
+        if task._select_tags is not None and TAGS not in message.headers:  # noqa: SLF001
+            # The producer did not know the task's tags. A requeue stores them, but the job might expire meanwhile.
+            with suppress(BadArguments):  # a tag over the limit must not stop a job that was accepted
+                message = task._tagged(message, args, kwargs)  # noqa: SLF001
+            if message.tags and not message.is_private and message.expires is None:
+                return RetryIn(0.0, message)
+        policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
+        hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
+        return Call(message, task.function, args, kwargs, policy, task.is_async, body, hooks)
+
+    def _load(self, message: Message, name: str) -> tuple[AnyTask, Body | None] | Call | Outcome:
+        """Return a task that was not registered at the start, or what becomes of its message."""
+        with self._loading:  # a task is registered before the rest of its module is imported
+            if name not in self._tasks and self._is_plain(message):
+                return self._begin_plain(message)
+            try:
+                task = self._tasks.get(name) or self._find(name)
+                if task is None:
+                    return self._unknown(message, name)
+                task.signature.resolve()
+            except BaseException as error:  # noqa: BLE001 -- an import may raise anything; it fails only this job
+                policy = self._default_policy.overridden_by(message.headers)
+                return Call(
+                    message, _raise, (error,), {}, policy, is_async=False, hooks=self._hooks.only_integrations()
+                )
+            if task.name not in self._loaded:
+                self._loaded[task.name] = task, Body.of(task.function)
+            return self._loaded[task.name]
+
+    def _find(self, name: str) -> AnyTask | None:
+        if self._find_task is None:
+            return None
+        before = set(self._tasks)
+        try:
+            found = self._find_task(name)
+            if found is not None and not (isinstance(found, Task) and found.name in self._tasks):
+                raise BadTask(f"find_task must return a task of this app or None, not this {type(found).__name__}.")
+        except BaseException as error:
+            for added in set(self._tasks) - before:
+                if self._tasks[added].__module__ not in sys.modules:  # its import failed, and will be repeated
+                    del self._tasks[added]
+            blame(error, "find_task", self._find_task)
+            raise
+        return None if found is None else self._tasks[found.name]
+
+    def _is_plain(self, message: Message) -> bool:
+        """Tell whether a message with an unknown `type` is another program's message for an `@app.consumer`."""
+        return (
+            "type" in message.properties
+            and message.queue in self._listeners
+            and all(task.options.queue != message.queue for task in self._tasks.values())
+        )
+
+    def _begin_plain(self, message: Message) -> Call | Outcome:
+        listener = self._listeners.get(message.queue)
+        if listener is None:
+            return Dead(
+                "no-consumer",
+                f"A plain message (it names no task) for queue {message.queue!r}, for which this worker has no "
+                "@app.consumer.",
+            )
+        given = message
+        if message.headers or message.properties:  # the function's changes must not reach a retry
+            from copy import deepcopy  # noqa: PLC0415 -- few need it
+
+            headers, properties = deepcopy(message.headers), deepcopy(message.properties)
+            given = msgspec.structs.replace(message, task=None, headers=headers, properties=properties)
+        return Call(
+            message=message,
+            function=listener.function,
+            args=(given,),
+            kwargs={},
+            policy=listener.policy,
+            is_async=listener.is_async,
+            body=self._listener_bodies.get(message.queue),
+            hooks=self._hooks if self._hooks.arounds else None,
+        )
+
+    def _unknown(self, message: Message, name: str) -> Outcome:
+        """Requeue the job for a while: during a rolling deployment, another worker knows the task."""
+        now = now_ms()
+        since = min(message.unknown_since or now, now)  # another program may have set a time in the future
+        waited = (now - since) / 1000
+        text = (
+            f"Job {message.id} names task {name!r}, which no worker that saw it knows. Import the module that "
+            "defines it in the one that the worker is given. This one knows "
+            f"{', '.join(sorted(self._tasks)) or 'none'}."
+        )
+        if waited >= self._unknown_task_limit:
+            return Dead("unknown-task", clip_error(text))
+        shortest, longest = _UNKNOWN_WAITS
+        delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
+        return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
+
+
+def _raise(error: BaseException) -> NoReturn:
+    __tracebackhide__ = True
+    if isinstance(error, SystemExit):  # with status 0, the job would be done without having run
+        raise BadTask("The find_task hook called sys.exit().") from error
+    raise error
+
+
+def _expired(message: Message, late: float) -> Dead:
+    """Return the outcome of a job that expired `late` seconds ago."""
+    if message.error is None:
+        return Dead("expired", f"Expired {late:.1f} s before a worker was free to start it.")
+    # The note follows the earlier error. A job that has failed keeps that reason.
+    text = f"{message.error.rstrip()}\nExpired {late:.1f} s before it could be tried again."
+    return Dead("failed" if message.attempt > 1 else "expired", clip_error(text))

@@ -1,0 +1,186 @@
+"""The options of tasks and calls.
+
+`TaskOptions` declares what users write. `split_options` checks it and divides it into `Options`, which the producer
+applies, and `Policy`, which the executor applies.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+from collections.abc import Mapping
+from typing import Any, TypedDict
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.errors import BadOption
+from dibs.model.backoff import Backoff
+from dibs.model.headers import RETRIES, TIMEOUT
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
+from dibs.model.names import check_id, check_queue_name
+from dibs.outcome import JobTimeout
+from dibs.text import habits
+from dibs.text.spelling import did_you_mean
+
+#: The exceptions that `retry_on` and `bury_on` accept.
+ErrorKind = type[Exception] | type[JobTimeout]
+ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of `@app.task(...)`. `Dibs(defaults=...)` sets them for all tasks."""
+
+    #: The queue in which the task's jobs wait. Default: "default".
+    queue: str
+    #: From 0 (last) to 9 (first). Default: 4.
+    priority: int
+    #: The number of retries after a failure. Default: 8, which take about an hour with the default backoff.
+    retries: int
+    #: The delay before each retry.
+    backoff: Backoff
+    #: Only these exceptions are retried; others make the job a dead letter. Default: None, which retries all.
+    retry_on: ErrorKinds | None
+    #: These exceptions make the job a dead letter at once.
+    bury_on: ErrorKinds
+    #: The time limit of a run in seconds. Default: None, no limit. `app.drain()` ignores it.
+    timeout: float | None
+    #: Seconds or a timedelta after which a job that has not started becomes a dead letter. Default: None, never.
+    expires: float | dt.timedelta | None
+    #: Seconds or a timedelta for which the ledger keeps a finished job and its result. Default: one day.
+    keep: float | dt.timedelta
+    #: Keep arguments, tags, headers, results and errors out of the ledger. A dead letter still has them.
+    private: bool
+
+
+class Policy(msgspec.Struct, frozen=True, kw_only=True):
+    """The time limit of a run, and what follows a failure."""
+
+    retries: int = 8
+    backoff: Backoff = Backoff()
+    retry_on: ErrorKinds | None = None
+    bury_on: ErrorKinds = ()
+    timeout: float | None = None
+
+    def __post_init__(self) -> None:
+        if not (isinstance(self.retries, int) and self.retries >= 0):
+            raise BadOption(f"retries={self.retries!r}: must be 0 (run once) or more.")
+        if self.timeout is not None and not (_is_number(self.timeout) and 0 < self.timeout < math.inf):
+            raise BadOption(f"timeout={self.timeout!r}: must be above 0 seconds, or None for no limit.")
+        if not isinstance(self.backoff, Backoff):
+            raise BadOption(f"backoff={self.backoff!r}: must be a Backoff, as in Backoff(first=15, limit=3600).")
+        for name, kinds in (("retry_on", self.retry_on or ()), ("bury_on", self.bury_on)):
+            listed = kinds if isinstance(kinds, tuple) else (kinds,)
+            if not all(isinstance(kind, type) and issubclass(kind, (Exception, JobTimeout)) for kind in listed):
+                raise BadOption(f"{name}={kinds!r}: must be an exception type or a tuple of them.")
+
+    def overridden_by(self, headers: Mapping[str, Any]) -> Policy:
+        """Apply the time limit and the retries of one call. Invalid headers are ignored."""
+        policy, timeout, retries = self, headers.get(TIMEOUT), headers.get(RETRIES)
+        if timeout is not None and type(timeout) in (int, float) and timeout >= 0:
+            policy = replace(policy, timeout=float(min(timeout, LONGEST_DELAY)) or None)
+        if type(retries) is int and retries >= 0:
+            policy = replace(policy, retries=retries)
+        return policy
+
+
+class Options(msgspec.Struct, frozen=True, kw_only=True):
+    """The options with which a job or a plain message is enqueued."""
+
+    queue: str = "default"
+    priority: int = DEFAULT_PRIORITY
+    delay: float | dt.timedelta | None = None
+    at: dt.datetime | None = None
+    expires: float | dt.timedelta | dt.datetime | None = None
+    id: str | None = None
+    keep: float | dt.timedelta = DEFAULT_KEEP
+    private: bool = False
+
+    def __post_init__(self) -> None:
+        check_queue_name(self.queue)
+        if not (isinstance(self.priority, int) and 0 <= self.priority <= 9):
+            raise BadOption(f"priority={self.priority!r}: must be from 0 (last) to 9 (first).")
+        if self.delay is not None and self.at is not None:
+            raise BadOption("delay= and at= were both given; give one.")
+        if self.at is not None and not isinstance(self.at, dt.datetime):
+            raise BadOption(f"at={self.at!r}: must be an aware datetime. For seconds from now, use delay=.")
+        if self.id is not None:
+            check_id(self.id)
+        self.due(0)
+        self.deadline(0)
+        _seconds("keep", self.keep)
+
+    def due(self, now: int) -> int | None:
+        """Return the earliest start in ms since 1970, or None for at once."""
+        if self.at is None and self.delay is None:
+            return None
+        due = _moment("at", self.at, now) if self.at is not None else _moment("delay", self.delay, now)
+        if due is not None and now and due > now + LONGEST_DELAY * 1000:
+            raise BadOption(f"The job is due {(due - now) / 86_400_000:.0f} days from now; at most 400 are possible.")
+        return due
+
+    def deadline(self, now: int) -> int | None:
+        """Return the latest start in ms since 1970, or None for no limit."""
+        return None if self.expires is None else _moment("expires", self.expires, now)
+
+    def make_template(
+        self, *, content_type: str, task: str | None = None, headers: Mapping[str, Any] | None = None
+    ) -> Message:
+        """Build the template for messages sent with these options."""
+        return Message(
+            body=b"",
+            queue=self.queue,
+            id="",
+            task=task,
+            content_type=content_type,
+            headers=dict(headers) if headers else {},
+            priority=self.priority,
+            keep=_seconds("keep", self.keep),
+            is_private=bool(self.private),
+        )
+
+    def fill(self, template: Message, body: bytes) -> Message:
+        """Return a message with its body, id and times. Copying a template is ten times as fast as building one."""
+        now = now_ms()
+        filled = replace(template, body=body, id=self.id or new_id(now), enqueued=now)
+        if self.delay is None and self.at is None and self.expires is None:
+            return filled
+        return replace(filled, due=self.due(now), expires=self.deadline(now))
+
+
+def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:
+    """Check `TaskOptions`, and return the parts for the producer and for the executor.
+
+    Raises:
+        TypeError: an option is unknown.
+        BadName, BadOption: a value is invalid.
+    """
+    known = TaskOptions.__optional_keys__
+    if unknown := [str(name) for name in given if name not in known]:
+        advice = habits.advise(unknown) or did_you_mean(unknown[0], known)
+        raise TypeError(f"A task got an unexpected keyword argument {unknown[0]!r}.{advice}")
+    policy = {name: value for name, value in given.items() if name in Policy.__struct_fields__}
+    return Options(**{name: value for name, value in given.items() if name not in policy}), Policy(**policy)
+
+
+def _moment(name: str, value: float | dt.timedelta | dt.datetime | None, now: int) -> int | None:
+    match value:
+        case None:
+            return None
+        case dt.datetime():
+            if value.tzinfo is None:
+                raise BadOption(f"{name}={value!r} has no time zone. Use an aware datetime, e.g. datetime.now(UTC).")
+            return int(value.timestamp() * 1000)
+        case _:
+            return now + round(_seconds(name, value) * 1000)
+
+
+def _seconds(name: str, value: float | dt.timedelta) -> float:
+    seconds = value.total_seconds() if isinstance(value, dt.timedelta) else value
+    if not (_is_number(seconds) and 0 <= seconds <= LONGEST_DELAY):
+        raise BadOption(f"{name}={value!r}: must be from 0 seconds to 400 days.")
+    return float(seconds)
+
+
+def _is_number(value: Any) -> bool:
+    return isinstance(value, (int, float))

@@ -1,0 +1,110 @@
+"""One Sentry event for each job that becomes a dead letter. Needs the `sentry` extra.
+
+An exception is reported from its run, with its stack and breadcrumbs. Other deaths, such as crashes, are reported by
+an `on_dead` task, so the report survives the worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from dibs.app import Dibs
+from dibs.current import CurrentJob, current_job, message_of
+from dibs.execution.hooks import Around, Integration
+from dibs.model.deaths import DeadJob
+from dibs.model.raised import gist
+from dibs.model.url import mask
+from dibs.text.extras import install_command
+
+try:
+    import sentry_sdk
+    from sentry_sdk.scope import use_isolation_scope
+except ModuleNotFoundError as missing:
+    raise ModuleNotFoundError(
+        f"The Sentry SDK is not installed. Install it: {install_command('sentry')}", name=missing.name
+    ) from missing
+
+_TASK = "dibs.sentry.report"
+#: The scope of the current run. Whether a failure is final is decided after the scope has ended.
+_SCOPE: ContextVar[sentry_sdk.Scope] = ContextVar("dibs-sentry-scope")
+
+
+def instrument(app: Dibs) -> None:
+    """Report each final failure of a job to Sentry, with its task, id and tags. Retries are not reported.
+
+    Args:
+        app: the app. Call this and `sentry_sdk.init` next to its definition, so that workers call them too.
+    """
+    hooks = app._hooks  # noqa: SLF001
+    hooks.install("sentry", Integration(Around(_isolate), on_failure=_report_exception))
+    if _TASK not in hooks.integration_tasks:
+        hooks.integration_tasks.add(_TASK)
+        app.on_dead(name=_TASK, priority=9, timeout=None, expires=None, keep=0, private=False)(_report_death)
+
+
+@contextmanager
+def _isolate(job: CurrentJob) -> Iterator[None]:
+    """Give the run its own breadcrumbs, and tag the events that the task captures itself."""
+    with _scope_for(job, job.attempt) as scope:
+        _SCOPE.set(scope)
+        yield
+
+
+@contextmanager
+def _scope_for(job: CurrentJob | DeadJob, attempt: int) -> Iterator[sentry_sdk.Scope]:
+    tags: Mapping[str, object] = {} if _is_private() else job.tags
+    own = {"dibs.job_id": job.id, "dibs.task": job.task or "none", "dibs.queue": job.queue, "dibs.attempt": attempt}
+    with sentry_sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        for name, value in {**tags, **own}.items():
+            scope.set_tag(name, str(value))
+        yield scope
+
+
+def _report_exception(job: CurrentJob, error: BaseException) -> None:
+    try:
+        if _is_private() or _SCOPE.get(None) is None:  # a time limit can end a run before its scope begins
+            with _scope_for(job, job.attempt):
+                _capture(job, type(error).__qualname__, "")
+        else:
+            with use_isolation_scope(_SCOPE.get()):
+                sentry_sdk.capture_exception(error)
+        _flush()
+    except Exception:  # the job's outcome must still be stored
+        logging.getLogger("dibs.job").warning("failure was not sent to Sentry job=%s", job.id, exc_info=True)
+
+
+def _report_death(dead: DeadJob) -> None:
+    with _scope_for(dead, dead.attempts) as scope:
+        scope.set_tag("dibs.reason", dead.reason)
+        _capture(dead, f"Job {dead.reason}", "" if _is_private() else mask(gist(dead.error)))
+    _flush()
+
+
+def _capture(job: CurrentJob | DeadJob, kind: str, text: str) -> None:
+    """Send an event without a stack, which Sentry groups by task and kind."""
+    name = job.task or job.queue
+    sentry_sdk.capture_event(
+        {
+            "level": "error",
+            "transaction": name,
+            "fingerprint": ["dibs", name, kind],
+            "exception": {"values": [{"type": kind, "value": text}]},
+        }
+    )
+
+
+def _is_private() -> bool:
+    return message_of(current_job()).is_private
+
+
+def _flush() -> None:
+    """Send the event before another job can kill the executor, unless waiting would block an event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        sentry_sdk.flush()
