@@ -3,9 +3,26 @@
 from __future__ import annotations
 
 import datetime as dt
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Literal, assert_type
 
-from dibs import Cancelled, Dead, Dibs, Done, Job, JobInfo, Message, Prepared, Released, Retry, RetryIn
+from dibs import (
+    Cancelled,
+    CurrentJob,
+    Dead,
+    DeadJob,
+    Dibs,
+    Done,
+    Job,
+    JobInfo,
+    Message,
+    Prepared,
+    Released,
+    Retry,
+    RetryIn,
+    TaskOptions,
+)
 
 app = Dibs("memory://")
 
@@ -69,3 +86,28 @@ async def handler() -> None:
     assert_type(await job.astatus(), Literal["delayed", "ready", "running", "done", "dead", "cancelled"])
     assert_type(await job.ainfo(), JobInfo)
     assert_type(await job.acancel(), Literal["cancelled", "requested", "over"])
+
+
+hooked = Dibs(defaults=TaskOptions(timeout=60), find_task=app.tasks.get)
+
+
+@hooked.around
+@contextmanager
+def use_tenant(job: CurrentJob) -> Iterator[None]:
+    yield
+
+
+@hooked.on_enqueue
+def add_tenant(headers: dict[str, object]) -> None: ...
+
+
+@hooked.on_dead(queue="alerts")
+async def alert(dead: DeadJob) -> None: ...
+
+
+@hooked.task(tags="order", retries=1)
+def invoice(order: int) -> str:
+    return str(order)
+
+
+assert_type(invoice.using(timeout=None, headers={"a": 1}, tags={"b": 2}).enqueue(1), Job[str])

@@ -38,3 +38,6 @@ resize.enqueue("x").result(timeout="1")  # refused
 app.task(keep="1d")  # refused
 resize.using(private=True)  # refused
 app.job(7)  # refused
+app.task(timout=3)  # refused
+Dibs(defaults={"timout": 3})  # refused
+resize.using(retries=None)  # refused

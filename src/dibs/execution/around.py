@@ -129,6 +129,7 @@ def _is_failure(error: BaseException, depth: int) -> bool:
 
 
 def _blame(error: BaseException, hook: object) -> None:
+    __tracebackhide__ = True
     if isinstance(error, SystemExit):  # with status 0, the job would be done without having run
         raise BadTask(f"The around hook {name_of(hook)} called sys.exit().") from error
     blame(error, "around", hook)

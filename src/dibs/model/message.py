@@ -204,7 +204,7 @@ def enqueue_time(message: Message) -> dt.datetime | None:
         return None
     if enqueued % 1000 == 0 and is_its_own(message.id, enqueued):
         enqueued = _made(message.id[:13]) or enqueued
-    return dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=enqueued)
+    return to_datetime(enqueued)
 
 
 @functools.lru_cache(16)  # ids that are made together share it

@@ -1,0 +1,76 @@
+"""The events of an instrumented app, as the real SDK gives them to its transport."""
+
+import json
+
+import pytest
+import sentry_sdk
+
+from dibs import Backoff, Dibs
+from dibs.sentry import instrument
+from tests.recording_sentry import init
+from tests.waiting import job
+
+
+@pytest.fixture
+def events():
+    recorded = []
+    init(recorded.append)
+    yield recorded
+    sentry_sdk.get_client().close()
+    sentry_sdk.get_global_scope().set_client(None)
+
+
+@pytest.fixture
+def app():
+    made = Dibs("memory://", defaults={"retries": 2, "backoff": Backoff(first=0)})
+    instrument(made)
+    instrument(made)
+    return made
+
+
+def charge(order):
+    sentry_sdk.add_breadcrumb(message=order)
+    raise ValueError(order)
+
+
+async def acharge(order):
+    charge(order)
+
+
+@pytest.mark.parametrize("function", [charge, acharge])
+def test_only_the_final_failure_is_an_event(app, events, function):
+    failing = app.task(name="charge", tags="order")(function).enqueue("7")
+
+    app.drain()
+
+    (event,) = events
+    (error,) = event["exception"]["values"]
+    assert event["tags"] == {
+        "order": "7",
+        "dibs.job_id": failing.id,
+        "dibs.task": "charge",
+        "dibs.queue": "default",
+        "dibs.attempt": "3",
+    }
+    assert (error["type"], error["stacktrace"]["frames"][-1]["function"]) == ("ValueError", "charge")
+    assert [each["message"] for each in event["breadcrumbs"]["values"]] == ["7"]
+
+
+def test_a_death_without_a_run_is_reported_despite_a_broken_hook(app, events):
+    app.around(lambda job: 1 / 0)
+    app.broker.send([job("default", id="1", task="late", expires=1, attempt=2, error="ValueError: before")])
+
+    app.drain()
+
+    assert [(event["tags"]["dibs.job_id"], event["tags"]["dibs.task"]) for event in events] == [("1", "late")]
+
+
+def test_the_events_of_private_jobs_have_no_values(app, events):
+    app.task(name="charge", tags="order", private=True)(charge).enqueue("hunter2")
+    secrets = {"headers": {"dibs-tags": {"order": "hunter2"}}, "error": "ValueError: hunter2"}
+    app.broker.send([job("default", task="charge", expires=1, is_private=True, **secrets)])
+
+    app.drain()
+
+    assert [event["exception"]["values"][0]["type"] for event in events] == ["Job expired", "ValueError"]
+    assert "hunter2" not in json.dumps(events)
