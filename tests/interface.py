@@ -23,6 +23,14 @@ def interface():
 def _names():
     yield from _function("dibs.dashboard.dashboard", dashboard)
     yield from _function("dibs.otel.instrument", instrument)
+    if hasattr(dibs, "TaskOptions"):  # the released version has no Sentry, and lists the options as parameters
+        from dibs import sentry
+
+        yield from _function("dibs.sentry.instrument", sentry.instrument)
+        task = dibs.Dibs("memory://").task(interface)
+        for name in dibs.TaskOptions.__optional_keys__:
+            default = getattr(task.policy if hasattr(task.policy, name) else task.options, name)
+            yield f"parameter dibs.Dibs.task {name}={default!r}"
     for name in dibs.__all__:
         value = getattr(dibs, name)
         yield f"name dibs.{name}"

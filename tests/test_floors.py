@@ -33,11 +33,11 @@ FLOORS = {
     "dibs.control": 3,
     "dibs.client": 3,
     "dibs.task": 3,
-    "dibs.listener": 3,
     "dibs.execution": 4,
     "dibs.moving": 4,
     "dibs.app": 4,
     "dibs.otel": 4,
+    "dibs.sentry": 4,
     "dibs.worker": 5,
     "dibs.trial": 5,
     "dibs.dashboard": 6,
@@ -52,6 +52,7 @@ FLOORS = {
 #: Who may import what comes from outside. What is not named here nobody imports.
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
+    "sentry_sdk": ("dibs.sentry",),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file.

@@ -64,6 +64,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     delay_step: float
     #: Outcome and removal are one transaction; else a crash between them runs a job again.
     has_atomic_settle: bool
+    #: Deliveries arrive in the background, so an empty `receive` does not prove that the queues are empty.
+    pushes_deliveries: bool
     #: A second job with the same id is refused with `JobExists`.
     refuses_duplicates: bool
     #: `Delivery.returns` counts the deaths of workers and nothing else.
@@ -141,7 +143,7 @@ class DrainCheck:
 
     def poll(self) -> bool:
         """Return True if the broker has answered that the queues are drained. Raises what `Broker.queues` raises."""
-        if self._broker.capabilities.has_atomic_settle:  # a local store, which pushes nothing
+        if not self._broker.capabilities.pushes_deliveries:
             return are_drained(self._broker.queues(self._names), self._names)
         if self._thread is None:
             self._is_outdated = False
@@ -201,6 +203,10 @@ class Broker(Protocol):
             JobExists: an id is taken (where `refuses_duplicates`); nothing was stored.
             HandoverUncertain: names the ids that may or may not be stored.
         """
+        ...
+
+    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
+        """Store messages in the caller's own database transaction, or raise `BadOption` if this broker cannot."""
         ...
 
     def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:
@@ -348,6 +354,8 @@ class Consumer(Protocol):
         Returns when they are recorded, or on their way such that a delivery is let go of only behind its record.
         The outcome of one that is lost may be kept, quietly, until it comes back to this consumer; should it go to
         another one, it runs again there and nothing is recorded here.
+
+        The `follow_ups` of a death are enqueued in its transaction, or confirmed before its acknowledgement.
 
         Raises:
             ReceiptLost: names the deliveries that are not this consumer's any more and can't come back to it, or were

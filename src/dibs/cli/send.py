@@ -67,7 +67,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _send_lines(app: Dibs, options: argparse.Namespace) -> None:
-    from dibs.task import Options  # noqa: PLC0415
+    from dibs.model.options import Options  # noqa: PLC0415
 
     if sys.stdin is None:
         raise UsageError("--stdin: standard input is closed.")

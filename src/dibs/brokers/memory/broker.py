@@ -13,7 +13,7 @@ from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.ledger import MemoryLedger
 from dibs.brokers.memory.store import Store
-from dibs.errors import JobExists, MessageTooLarge
+from dibs.errors import BadOption, JobExists, MessageTooLarge
 from dibs.model.facts import Facts
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import EVERY, Selection
@@ -26,6 +26,7 @@ _CAPABILITIES = Capabilities(
     priorities=10,
     delay_step=0.001,
     has_atomic_settle=True,
+    pushes_deliveries=False,
     refuses_duplicates=True,
     counts_deaths=True,
     counts_held=True,
@@ -77,6 +78,11 @@ class MemoryBroker:
             for message in messages:
                 store.add(Entry(message, next(store.numbers)))
         self._store.wake()
+
+    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
+        """Refuse: this broker cannot join a database transaction."""
+        del connection, messages
+        raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, limit: int) -> MemoryConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""

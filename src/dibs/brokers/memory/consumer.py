@@ -13,7 +13,7 @@ from dibs.errors import DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, now_ms
-from dibs.outcome import Outcome
+from dibs.outcome import Dead, Outcome
 
 
 class MemoryConsumer:
@@ -76,6 +76,8 @@ class MemoryConsumer:
                 else:
                     entry.record(outcome, next(store.numbers))
                     store.changed(entry)
+                    for message in outcome.follow_ups if isinstance(outcome, Dead) else ():
+                        store.add(Entry(message, next(store.numbers)))
         self._store.wake()
         if lost:
             raise ReceiptLost(lost)

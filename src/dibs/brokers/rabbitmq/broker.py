@@ -26,7 +26,7 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import Flight, enqueued_by, flight_of
 from dibs.brokers.rabbitmq.queues.topology import LOST, Names, Topology
-from dibs.errors import BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
+from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
 from dibs.ledger.ledger import Ledger
 from dibs.model import limits, settings
 from dibs.model.facts import Facts
@@ -117,6 +117,11 @@ class RabbitBroker:
         if self._has_ledger:
             flight.records = enqueued_by(messages, publisher.journal.withdrawn)
         publisher.hand_over(flight, self._timeout)
+
+    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
+        """Refuse: this broker cannot join a database transaction."""
+        del connection, messages
+        raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, limit: int) -> RabbitConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""

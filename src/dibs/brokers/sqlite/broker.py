@@ -41,6 +41,7 @@ _CAPABILITIES = Capabilities(
     priorities=10,
     delay_step=0.001,
     has_atomic_settle=True,
+    pushes_deliveries=False,
     refuses_duplicates=True,
     counts_deaths=True,
     counts_held=True,

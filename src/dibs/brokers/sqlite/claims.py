@@ -317,7 +317,9 @@ class _Records:
                 if self._is_kept(delivery, run):
                     why = PRIVATE_NOTE if delivery.message.is_private else None
                     self._cancelled.append((*self._times(run), why, *delivery.receipt))
-            case Dead(reason, error, crashes, run):
+            case Dead(reason, error, crashes, run, follow_ups):
+                self._again += [rows.to_row(message, self._prefix) for message in follow_ups]
+                self._requeued += follow_ups
                 self._keep_log(delivery, run)
                 self._buried.append((*self._times(run), reason, error, crashes, *delivery.receipt))
             case RetryIn(delay, message, run):

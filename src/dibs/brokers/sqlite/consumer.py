@@ -21,7 +21,7 @@ from dibs.ledger import forgetting, tags
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, now_ms
-from dibs.outcome import Done, Outcome, Released, RetryIn
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 
 #: Seconds between looks for jobs whose sender woke nobody: it died first, or is no dibs.
 _LOOK_EVERY = 1.0
@@ -167,6 +167,8 @@ class SqliteConsumer:
             self._waiters.wake(each.message.id for each, _ in mine)
             self._let_go(mine)
         again = [self._prefix + each.message.queue for each, outcome in mine if isinstance(outcome, _RETURNING)]
+        deaths = [outcome for _, outcome in mine if type(outcome) is Dead]
+        again += [self._prefix + message.queue for dead in deaths for message in dead.follow_ups]
         if again:  # this worker may have no room for them
             self._board.wake(again, len(again))
         if lost:

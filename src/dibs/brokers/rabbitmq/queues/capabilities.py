@@ -27,6 +27,7 @@ def of(version: str, *, has_ledger: bool) -> Capabilities:
         priorities=1 if major < 4 else 2 if (major, minor) < (4, 3) else 10,
         delay_step=DELAY_STEP,
         has_atomic_settle=False,
+        pushes_deliveries=True,
         refuses_duplicates=False,
         counts_deaths=False,
         counts_held=False,

@@ -153,6 +153,10 @@ class RabbitConsumer:
                     done.append(hold)
                 case RetryIn() | Dead():
                     records.append((hold, self._record(message, outcome)))
+                    if isinstance(outcome, Dead):
+                        hold.follow_ups = [
+                            Record(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups
+                        ]
                 case _:
                     assert_never(outcome)
         self._intake.link.post(self._intake.holds.settle, done, records, released)

@@ -13,7 +13,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.queues.batch import Flight, burial_of, flight_of
+from dibs.brokers.rabbitmq.queues.batch import Flight, burial_of, enqueued_by, flight_of
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.queues.wire import Burial
 from dibs.model.message import Message
@@ -40,11 +40,16 @@ class Record(msgspec.Struct, frozen=True):
     original: Message | None = None
     #: If it cannot be published, the delivery is requeued instead.
     is_optional: bool = False
+    #: The ledger records it as a new job.
+    is_new_job: bool = False
 
     def flight(self, names: Names) -> Flight:
         """Return it ready to be handed over."""
         if self.burial is None:
-            return flight_of([self.message], names)
+            flight = flight_of([self.message], names)
+            if self.is_new_job:
+                flight.records = enqueued_by([self.message])
+            return flight
         return burial_of(self.message, self.burial, names)
 
 
@@ -54,6 +59,7 @@ class Hold:
     __slots__ = (
         "carried",
         "entry",
+        "follow_ups",
         "is_over",
         "key",
         "lane",
@@ -83,6 +89,8 @@ class Hold:
         #: What the ledger is to be told before it is let go of, and the queue where somebody waits for it.
         self.entry: Ended | None = None
         self.reply_to: str | None = None
+        #: The jobs of `on_dead`. They are published after the ledger's entry, so that they find the job dead.
+        self.follow_ups: Sequence[Record] = ()
 
 
 class Lane:

@@ -178,6 +178,7 @@ class Intake:
         """Wait until the outcomes that are on their way are stored."""
         await self.holds.records.finish()
         await self.holds.outcomes.finish()
+        await self.holds.records.finish()  # the follow-ups of dead letters
 
     async def give_back(self, _: Connection) -> None:
         """Give back all that the server waits for, what could not be recorded with it."""

@@ -83,7 +83,8 @@ class Records:
 
     async def finish(self) -> None:
         """Wait until all is stored, save what is refused again and again."""
-        await self._is_idle.wait()
+        while not self._is_idle.is_set():  # a confirm may begin the next follow-up
+            await self._is_idle.wait()
 
     def give_up(self) -> None:
         """Store nothing more. What was sent may still be stored."""

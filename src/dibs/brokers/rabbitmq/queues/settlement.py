@@ -207,7 +207,11 @@ class Holds:
     def _acknowledge(self, holds: Iterable[Hold]) -> None:
         by_lane: dict[Lane | None, list[Hold]] = {}
         for hold in holds:
-            by_lane.setdefault(hold.lane, []).append(hold)
+            if hold.follow_ups and hold.lane is not None:
+                hold.record, *hold.follow_ups = hold.follow_ups
+                self.records.begin(hold)  # returns here when it is confirmed
+            else:
+                by_lane.setdefault(hold.lane, []).append(hold)
         for lane, held in by_lane.items():
             if lane is not None:
                 lane.acknowledge(held)
