@@ -1,0 +1,76 @@
+"""The context manager that `app.worker()` returns."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from dibs.embedded.discovery import import_options, may_start_worker
+from dibs.embedded.monitor import Monitor
+from dibs.embedded.protocol import Launch
+from dibs.errors import BadOption, UsageError
+
+if TYPE_CHECKING:
+    from dibs.app import Dibs
+
+
+class EmbeddedWorker:
+    """Runs a worker for the duration of a `with` or `async with` block."""
+
+    def __init__(self, app: Dibs, **options: object) -> None:
+        self._app = app
+        self._options = options
+        self._monitor: Monitor | None = None
+        for name, value in options.items():
+            try:
+                msgspec.json.encode(value)
+            except TypeError:
+                raise BadOption(f"app.worker(): {name} cannot be a {type(value).__name__}.") from None
+
+    def __enter__(self) -> None:
+        if monitor := self._start():
+            with self._abort_on_error(monitor):
+                monitor.wait_until_ready()
+
+    def __exit__(self, *raised: object) -> None:
+        if monitor := self._monitor:
+            self._monitor = None
+            with self._abort_on_error(monitor):
+                monitor.stop()
+
+    async def __aenter__(self) -> None:
+        if monitor := self._start():
+            with self._abort_on_error(monitor):
+                await asyncio.to_thread(monitor.wait_until_ready)
+
+    async def __aexit__(self, *raised: object) -> None:
+        if monitor := self._monitor:
+            self._monitor = None
+            with self._abort_on_error(monitor):
+                await asyncio.to_thread(monitor.stop)
+
+    def _start(self) -> Monitor | None:
+        if self._monitor is not None:
+            raise UsageError("This worker is already running. Call app.worker() again for a second one.")
+        if may_start_worker():
+            app = self._app
+            options = self._options | import_options(app, app._origins)  # noqa: SLF001 -- not public
+            options["url"] = app._connection.absolute_url  # noqa: SLF001
+            tasks = () if app._find_task else tuple(app.tasks)  # noqa: SLF001
+            self._monitor = Monitor(Launch(os.getpid(), options, tasks))
+        return self._monitor
+
+    @contextmanager
+    def _abort_on_error(self, monitor: Monitor) -> Iterator[None]:
+        """Leave no worker behind when a wait ends with an error, Ctrl-C or cancellation."""
+        try:
+            yield
+        except BaseException:
+            self._monitor = None
+            monitor.abort()
+            raise

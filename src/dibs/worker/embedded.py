@@ -1,0 +1,108 @@
+"""The supervisor of `app.worker()`: an ordinary one that reports its start to the host and exits with it.
+
+Started as `python -m dibs.worker.embedded SOCKET`. `dibs.embedded.protocol` describes the messages.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import signal
+import socket
+import sys
+import threading
+from contextlib import suppress
+
+import msgspec
+
+from dibs import errors
+from dibs.embedded.protocol import STOP, Launch, Startup, encode
+from dibs.model.url import mask
+from dibs.process.readable import is_readable
+from dibs.worker.frames import Ready
+from dibs.worker.options import WorkerOptions
+from dibs.worker.report import configure_logging
+from dibs.worker.supervisor import Supervisor
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds between two checks that the host is alive.
+_HOST_CHECK_INTERVAL = 0.25
+#: The parameter of `app.worker()` for each flag that an error of `WorkerOptions` can start with.
+_PARAMETERS = {
+    "-c": "slots",
+    "-p": "processes",
+    "--grace": "grace",
+    "--max-jobs": "max_jobs",
+    "--max-memory": "max_memory",
+}
+
+
+def main(host: socket.socket) -> int:
+    """Run the worker that the host asks for, and return the exit code."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # blocked and ignored signals are inherited from the host
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_DFL)
+    host.setblocking(True)
+    with host.makefile("rb", buffering=0) as reader:  # a buffer could swallow STOP
+        launch = msgspec.json.decode(reader.readline(), type=Launch)
+    threading.Thread(target=_watch_host, args=(host, launch.host_pid), name="dibs-host-watcher", daemon=True).start()
+    is_ready = False
+
+    def report_ready(ready: Ready) -> None:
+        nonlocal is_ready
+        if missing := sorted(set(launch.tasks) - set(ready.tasks)):
+            raise errors.UnknownTask(
+                f"Importing the app does not register {', '.join(missing)}. Define tasks at the top level of a "
+                'module, outside functions and `if __name__ == "__main__":`.'
+            )
+        is_ready = True
+        _send(host, Startup())
+
+    try:
+        options = _read_options(launch)
+        configure_logging(options.app, options.url, as_json=options.logs_json)
+        Supervisor(options, on_ready=report_ready).run()
+    except errors.DibsError as error:
+        if is_ready:
+            log.critical("%s", mask(str(error)))
+        else:
+            public = next(kind for kind in type(error).__mro__ if kind.__module__ == errors.__name__)
+            _send(host, Startup(public.__name__, mask(str(error))))
+        return 1
+    return 0
+
+
+def _watch_host(host: socket.socket, pid: int) -> None:
+    """Turn the host's requests, and its death, into the signals that stop a supervisor.
+
+    The socket stays open if the host dies while its forked children live, so the parent's pid is checked too.
+    """
+    with suppress(ConnectionError):  # the host died with unread data
+        while os.getppid() == pid:
+            if is_readable(host, _HOST_CHECK_INTERVAL):
+                if host.recv(1) != STOP:
+                    break
+                # systemd may already have sent SIGTERM to every process. A second one would end the grace period.
+                os.kill(os.getpid(), signal.SIGHUP)
+    os.kill(os.getpid(), signal.SIGTERM)
+    os.kill(os.getpid(), signal.SIGINT)  # two signals of one kind could arrive as one
+
+
+def _read_options(launch: Launch) -> WorkerOptions:
+    try:
+        return msgspec.convert(launch.options, WorkerOptions)
+    except (msgspec.ValidationError, errors.BadOption) as error:
+        text = re.sub(r"^(-[\w-]+) ", lambda flag: f"{_PARAMETERS.get(flag[1], flag[1])}=", str(error))
+        raise errors.BadOption(f"app.worker(): {text.replace('- at `$.', 'for `')}") from None
+
+
+def _send(host: socket.socket, startup: Startup) -> None:
+    with suppress(ConnectionError):  # the host is gone, which `_watch_host` handles
+        host.sendall(encode(startup))
+
+
+if __name__ == "__main__":
+    # The socket stays open until the process exits, because the watcher thread uses it.
+    sys.exit(main(socket.socket(fileno=int(sys.argv[1]))))
