@@ -36,6 +36,7 @@ FLOORS = {
     "dibs.execution": 4,
     "dibs.moving": 4,
     "dibs.app": 4,
+    "dibs.embedded": 4,
     "dibs.otel": 4,
     "dibs.sentry": 4,
     "dibs.worker": 5,

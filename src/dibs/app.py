@@ -7,7 +7,7 @@ import functools
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
 
 import msgspec
 
@@ -17,6 +17,7 @@ from dibs.client.queues import Queues, QueueType
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
 from dibs.current import IMPORT_WARNING, CurrentJob
+from dibs.embedded.origins import Origins
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, Send
 from dibs.functions.listener import Listener, make_listener
@@ -35,6 +36,7 @@ from dibs.text import habits, notices
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
+    from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.outcome import Outcome
 
@@ -95,6 +97,8 @@ class Dibs:
         self._listeners: dict[str, Listener] = {}
         self._queues = Queues()
         self._hooks = Hooks()
+        self._origins = Origins()
+        self._origins.record()
         try:
             self._defaults: dict[str, Any] = {**(defaults or {})}
             options, self._default_policy = split_options(self._defaults)
@@ -102,7 +106,7 @@ class Dibs:
             raise BadOption(f"defaults= takes TaskOptions. {error}") from None
         self._find_task = find_task
         if find_task is not None:
-            _checked(find_task, "the task's name")
+            self._accept_hook(find_task, "the task's name")
             self._queues.add_tasks(options.queue)
 
     # Registering
@@ -176,6 +180,7 @@ class Dibs:
                 raise BadTask(f"Queue {queue!r} has a consumer already: {self._listeners[queue].function!r}.")
             self._listeners[queue] = listener
             self._queues.add_plain(queue)
+            self._origins.record()
             return function
 
         return register
@@ -194,15 +199,16 @@ class Dibs:
             BadName, BadOption: a value is invalid.
         """
         self._queues.choose(name, type)
+        self._origins.record()
 
     def on_start(self, hook: F) -> F:
         """Run `hook` in each executor before its first job. It may be `async`, or return a context manager."""
-        self._hooks.on_start.append(_checked(hook))
+        self._hooks.on_start.append(self._accept_hook(hook))
         return hook
 
     def on_stop(self, hook: F) -> F:
         """Run `hook`, plain or `async`, in each executor after its last job."""
-        self._hooks.on_stop.append(_checked(hook))
+        self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
 
     @overload
@@ -225,7 +231,7 @@ class Dibs:
         """
 
         def register(hook: F) -> F:
-            self._hooks.arounds.append(Around(_checked(hook, "the CurrentJob"), coroutines_only))
+            self._hooks.arounds.append(Around(self._accept_hook(hook, "the CurrentJob"), coroutines_only))
             return hook
 
         return register if hook is None else register(hook)
@@ -239,7 +245,7 @@ class Dibs:
         Raises:
             BadTask: the hook is `async`, or does not take one argument.
         """
-        self._hooks.on_enqueue.append(_checked(hook, "the headers"))
+        self._hooks.on_enqueue.append(self._accept_hook(hook, "the headers"))
         return hook
 
     @overload
@@ -464,6 +470,54 @@ class Dibs:
             return []
         return drain(self.broker, sorted(self.queue_names), self._runner(), self._hooks)
 
+    def worker(
+        self,
+        *,
+        queues: Sequence[str] = (),
+        processes: int = 1,
+        slots: int = 1,
+        grace: float = 25.0,
+        max_memory: int | None = None,
+        max_jobs: int | None = None,
+        metrics: str | None = None,
+        log: Literal["text", "json"] = "text",
+    ) -> EmbeddedWorker:
+        """Run a worker in child processes for the duration of a `with` or `async with` block.
+
+        Entering waits until the worker is ready. The worker repeats the imports that registered the tasks and hooks.
+        It is restarted if it crashes, and exits if this process is killed. Inside a worker, nothing is started.
+
+        Args:
+            queues: consume only these; by default all queues of the app.
+            processes: the number of executors.
+            slots: how many jobs each executor runs at a time.
+            grace: seconds that running jobs get when the block ends. Unfinished jobs are then requeued.
+            max_memory, max_jobs: replace an executor that uses this many MB, or has run this many jobs.
+            metrics: serve `/metrics`, `/healthz` and `/readyz` at `"[HOST:]PORT"`.
+            log: the format of the worker's log on standard error.
+
+        Raises:
+            AppNotFound: the worker cannot import the app. The message has the traceback.
+            UnknownTask: importing the app does not register one of its tasks.
+            BadOption, UnknownQueue: an option is invalid.
+            BadURL, BrokerError: the broker is `memory://`, or cannot be used.
+        """
+        from dibs.embedded.worker import EmbeddedWorker  # noqa: PLC0415 -- keeps `import dibs` light
+
+        if log not in ("text", "json"):
+            raise BadOption(f"log={log!r}: must be 'text' or 'json'.")
+        return EmbeddedWorker(
+            self,
+            queues=queues,
+            processes=processes,
+            slots=slots,
+            grace=grace,
+            max_memory=max_memory,
+            max_jobs=max_jobs,
+            metrics=metrics,
+            logs_json=log == "json",
+        )
+
     def close(self) -> None:
         """Close the broker's connections; the next use opens them again. Safe to call twice."""
         self._connection.close()
@@ -558,14 +612,15 @@ class Dibs:
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"There is a task named {task.name!r} already: {other.function!r}. Give name=.")
         self._tasks[task.name] = task
+        self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
             self._interactive.add(task.name)
         self._queues.add_tasks(task.options.queue)
         return task
 
+    def _accept_hook(self, hook: F, argument: str = "") -> F:
+        from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
 
-def _checked(hook: F, argument: str = "") -> F:
-    from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
-
-    check_hook(hook, argument=argument)
-    return hook
+        check_hook(hook, argument=argument)
+        self._origins.record()
+        return hook

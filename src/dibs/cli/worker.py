@@ -91,25 +91,15 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the worker."""
-    import logging  # noqa: PLC0415
-
-    from dibs.text.logformat import TextFormatter  # noqa: PLC0415
     from dibs.worker.options import WorkerOptions  # noqa: PLC0415
     from dibs.worker.reload import run_reloading  # noqa: PLC0415
-    from dibs.worker.report import suggest_commands  # noqa: PLC0415
+    from dibs.worker.report import configure_logging  # noqa: PLC0415
     from dibs.worker.supervisor import Supervisor  # noqa: PLC0415
     from dibs.worker.terminal import unstoppable  # noqa: PLC0415
 
     if is_terminal := sys.stderr.isatty():
         sys.stderr = unstoppable(sys.stderr)
-    handler = logging.StreamHandler()
-    handler.setFormatter(TextFormatter())
-    logging.basicConfig(level=logging.INFO, handlers=[handler])
-    suggest_commands(options.app, options.url)
-    if options.log == "json":
-        from dibs.worker.jsonlog import log_as_json  # noqa: PLC0415
-
-        log_as_json()
+    configure_logging(options.app, options.url, as_json=options.log == "json")
     worker = WorkerOptions(
         app=options.app,
         url=options.url,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import sys
 import traceback
+from collections.abc import Iterable
 from pathlib import Path
 from types import ModuleType
 
@@ -15,7 +16,7 @@ from dibs.model.url import mask
 from dibs.outcome import clip_error
 
 
-def load_app(place: str) -> Dibs:
+def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
     """Import the module that `place` names and return its app.
 
     The working directory comes first on the module path, as in a program that is started there.
@@ -25,6 +26,7 @@ def load_app(place: str) -> Dibs:
             `examples/tasks.py:app`: its folder then comes first on the module path, and the module has the
             file's name, as in `python examples/tasks.py`, so that producer and worker call its tasks the same.
             A file of a package is imported as part of the package, unless that is the working directory.
+        imports: modules to import first, with the module path unchanged.
 
     Raises:
         AppNotFound: no such module, file or name, or it is no `Dibs`, or the module can't be imported: then the
@@ -33,6 +35,8 @@ def load_app(place: str) -> Dibs:
     module_name, _, attribute = place.partition(":")
     if module_name == "dibs":
         raise AppNotFound("An app's file must not be called dibs.py: it hides the dibs package. Rename the file.")
+    for name in imports:
+        _import(name, name)
     _put_first(str(Path.cwd()))
     is_file = module_name.endswith(".py")
     module = _import_file(Path(module_name)) if is_file else _import(module_name, place)

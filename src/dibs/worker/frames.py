@@ -39,6 +39,9 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     slots: int
     #: The log is written as JSON.
     logs_json: bool = False
+    #: See `WorkerOptions`.
+    path: tuple[bytes, ...] = ()
+    imports: tuple[str, ...] = ()
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True):

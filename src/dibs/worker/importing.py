@@ -13,6 +13,7 @@ from dibs.app import Dibs
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.execution.loading import load_app
+from dibs.worker.frames import Setup
 from dibs.worker.line import Line
 
 #: The thread that imports. A coroutine enqueues on another one.
@@ -22,15 +23,17 @@ _ENQUEUES = (
 )
 
 
-def import_app(place: str, url: str | None, line: Line) -> Dibs:
+def import_app(setup: Setup, line: Line) -> Dibs:
     """Import the app and bind it to one broker, whatever directory or environment its jobs set later."""
-    url = url and absolute_url(Dibs(url))  # the import may change the directory
+    url = setup.url and absolute_url(Dibs(setup.url))  # the import may change the directory
+    if setup.path:
+        sys.path[:] = map(os.fsdecode, setup.path)
     warn = functools.cache(line.warn)
     is_importing = True
     # A thread that the module starts may keep a copy of the context, so resetting the variable is not enough.
     token = IMPORT_WARNING.set(lambda: warn(_ENQUEUES, _importing_line()) if is_importing else None)
     try:
-        app = load_app(place)
+        app = load_app(setup.app, setup.imports)
     finally:
         is_importing = False
         IMPORT_WARNING.reset(token)

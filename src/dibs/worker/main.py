@@ -55,7 +55,7 @@ def _load(line: Line) -> Executor:
     setup = line.set_up()
     try:
         isolation = Isolation(setup.slots, line.warn)
-        app = import_app(setup.app, setup.url, line)
+        app = import_app(setup, line)
         for task in app.tasks.values():
             task.signature.resolve()
         return Executor(line, app, setup, isolation)

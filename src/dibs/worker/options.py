@@ -52,6 +52,9 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     is_verbose: bool = False
     #: Write the log as JSON.
     logs_json: bool = False
+    #: The module path and the modules that an executor imports before the app. Set by `app.worker()`.
+    path: tuple[bytes, ...] = ()
+    imports: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if self.slots < 1:

@@ -10,7 +10,7 @@ from dibs.model.raised import gist, raised_in
 from dibs.model.url import mask
 from dibs.outcome import Cancelled, Dead, Outcome, RetryIn
 from dibs.text.commands import command
-from dibs.text.logformat import one_line
+from dibs.text.logformat import TextFormatter, one_line
 
 log = logging.getLogger("dibs.worker")
 
@@ -53,6 +53,18 @@ def _details(message: Message, outcome: RetryIn | Dead, error: str) -> dict[str,
     """Return what follows a failure's line. Without a run, the error's traceback is that of an earlier attempt."""
     is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
     return {"failed_job": message.id, "traceback": mask(error).rstrip() if is_shown else ""}
+
+
+def configure_logging(app: str, url: str | None, *, as_json: bool) -> None:
+    """Send the supervisor's log to standard error."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(TextFormatter())
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    suggest_commands(app, url)
+    if as_json:
+        from dibs.worker.jsonlog import log_as_json  # noqa: PLC0415
+
+        log_as_json()
 
 
 def suggest_commands(app: str, url: str | None) -> None:

@@ -53,10 +53,18 @@ _MOST_FAILED_STARTS = 5
 class Supervisor:
     """One life of a worker: from its first executor's start to its last one's end."""
 
-    def __init__(self, options: WorkerOptions, *, has_changed: Callable[[], bool] | None = None) -> None:
+    def __init__(
+        self,
+        options: WorkerOptions,
+        *,
+        has_changed: Callable[[], bool] | None = None,
+        on_ready: Callable[[Ready], None] | None = None,
+    ) -> None:
         self._options = options
         #: Asked twice a second: whether the worker is to end so that it can start anew (`--reload`).
         self._has_changed = has_changed
+        #: Called once, before the first job. A `DibsError` from it fails the start.
+        self._report_ready = on_ready
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
         self._supply = Supply(self._selector)
@@ -272,6 +280,8 @@ class Supervisor:
             self._slots.total,
             len(ready.tasks),
         )
+        if self._report_ready is not None:
+            self._report_ready(ready)
 
     def _hand_out(self) -> None:
         """Receive for the free slots and start what came."""
@@ -319,8 +329,11 @@ class Supervisor:
                 log.warning("the last executor stays; to stop the worker send SIGTERM slots=%d", self._slots.total)
 
     def _spawn(self) -> None:
+        options = self._options
         try:
-            child = Child(Setup(self._options.app, self._url, self._options.slots, self._options.logs_json))
+            child = Child(
+                Setup(options.app, self._url, options.slots, options.logs_json, options.path, options.imports)
+            )
         except OSError as error:
             if not self._supply.is_connected:
                 raise
