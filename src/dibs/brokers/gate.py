@@ -1,0 +1,205 @@
+"""The contract for gated jobs, which are unique or limited. `tests/conformance/test_gate.py` holds it.
+
+- A key is in use exactly while a consumer holds a job with that key. `receive` returns a gated job only if all its
+  keys have room, whichever way it came. The exception is an expired job: it needs no keys, as the worker buries it.
+- Among the gated jobs of a queue that may start, priority decides, then age. They take turns with plain jobs and have
+  the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
+- Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
+- A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
+- A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Literal, Protocol
+
+import msgspec
+
+from dibs.model.keys import PRIVATE, Keys
+
+#: The most keys per limit, and the most job ids per key, that a report names.
+SHOWN = 20
+
+Kind = Literal["limit", "unique"]
+
+
+class KeyInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The use of one key."""
+
+    #: As in `supplier="acme"`. "" for a key without arguments, and "private" for that of a private job.
+    label: str
+    running: int
+    #: Jobs that are due.
+    waiting: int
+    #: The ids of running jobs.
+    holders: list[str]
+
+
+class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The use of a limit, or of the keys of a unique task."""
+
+    kind: Kind
+    #: The name of the limit or of the task.
+    name: str
+    #: How many jobs of each key may run at a time.
+    allowed: int
+    #: The number in the code. None if no worker declares the limit and no job has it.
+    declared: int | None
+    is_set_by_hand: bool
+    running: int
+    #: Jobs that are due. They wait for a key or for a worker.
+    waiting: int
+    delayed: int
+    #: The number of keys that have jobs.
+    keys: int
+    #: The keys with the most waiting and running jobs.
+    busiest: list[KeyInfo]
+    #: The queues and tasks of the jobs.
+    queues: list[str]
+    tasks: list[str]
+    #: The tasks among them with jobs that arrived without keys, from an older producer or another language.
+    late_tasks: list[str]
+
+
+class GateReport(msgspec.Struct, frozen=True, kw_only=True):
+    """All limits that are declared, set by hand or in use, and the unique tasks that have jobs."""
+
+    #: Sorted by kind and name.
+    limits: list[LimitInfo]
+    #: By queue, the due jobs that have a full key. `QueueInfo.ready` includes them.
+    blocked: dict[str, int] = {}
+    #: Gated jobs that are missing from these numbers (RabbitMQ): no worker runs, or the owner is full.
+    unread: int = 0
+    #: The owner holds as many jobs or bytes as it can (RabbitMQ).
+    is_full: bool = False
+
+
+class Blocker(msgspec.Struct, frozen=True, kw_only=True):
+    """A full key for which a job waits. The fields are as in `LimitInfo` and `KeyInfo`."""
+
+    kind: Kind
+    name: str
+    label: str
+    allowed: int
+    running: int
+    holders: list[str]
+
+
+class Gate(Protocol):
+    """The operator's side of gated jobs, as `Broker.gate`. Thread-safe. Every method can raise `BrokerError`."""
+
+    def report(self) -> GateReport:
+        """Return what runs and what waits. The cost grows with the number of waiting jobs."""
+        ...
+
+    def blockers(self, job_id: str) -> list[Blocker]:
+        """Return the full keys of a waiting job. Any other id has none."""
+        ...
+
+    def overrides(self) -> dict[str, int]:
+        """Return the numbers that were set by hand, by the limit's name."""
+        ...
+
+    def override(self, name: str, running: int | None) -> None:
+        """Set a limit's number durably for all workers; None resets it. The caller has checked both values."""
+        ...
+
+
+class Group(msgspec.Struct, frozen=True, gc=False):
+    """Gated jobs that are alike, as the input of a report. Each running job is a group of its own."""
+
+    keys: Keys
+    task: str
+    queue: str
+    status: Literal["delayed", "ready", "running"]
+    #: The id of one of the jobs.
+    id: str
+    count: int = 1
+
+
+def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides: Mapping[str, int]) -> GateReport:
+    """Sum up all gated jobs. `declared` has the workers' numbers."""
+    numbers = {**declared, **overrides}
+    by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {("limit", name): {} for name in numbers}
+    used: Counter[str] = Counter()
+    due = []
+    for group in groups:
+        for kind, name, key in _parts(group):
+            by_name.setdefault((kind, name), {}).setdefault(key, []).append(group)
+            if group.status == "running":
+                used[key] += 1
+        if group.status == "ready":
+            due.append(group)
+    blocked: defaultdict[str, int] = defaultdict(int)
+    for group in due:
+        if any(used[key] >= most for key, most in group.keys.capacities(numbers).items()):
+            blocked[group.queue] += group.count
+    limits = [_sum_up(kind, name, by_name[kind, name], declared, overrides) for kind, name in sorted(by_name)]
+    return GateReport(limits=limits, blocked=dict(blocked))
+
+
+def find_blockers(job: Group, running: Iterable[Group], numbers: Mapping[str, int]) -> list[Blocker]:
+    """Return the keys of a waiting job that the running jobs fill."""
+    capacities, others = job.keys.capacities(numbers), list(running)
+    blockers = []
+    for kind, name, key in _parts(job):
+        ids = sorted(other.id for other in others if key in {other.keys.unique, other.keys.limit_key})
+        if len(ids) >= (allowed := capacities[key]):
+            label = _label(kind, job.keys)
+            blockers.append(
+                Blocker(kind=kind, name=name, label=label, allowed=allowed, running=len(ids), holders=ids[:SHOWN])
+            )
+    return blockers
+
+
+def _parts(group: Group) -> Iterable[tuple[Kind, str, str]]:
+    if group.keys.unique:
+        yield "unique", group.task, group.keys.unique
+    if group.keys.limit:
+        yield "limit", group.keys.limit, group.keys.limit_key
+
+
+def _label(kind: Kind, keys: Keys) -> str:
+    return keys.unique_label if kind == "unique" else keys.by_label
+
+
+def _count(groups: Iterable[Group], *statuses: str) -> int:
+    return sum(group.count for group in groups if group.status in statuses)
+
+
+def _sum_up(
+    kind: Kind, name: str, by_key: dict[str, list[Group]], declared: Mapping[str, int], overrides: Mapping[str, int]
+) -> LimitInfo:
+    groups = [group for alike in by_key.values() for group in alike]
+    in_code = 1 if kind == "unique" else declared.get(name, max((each.keys.running for each in groups), default=None))
+    by_hand = None if kind == "unique" else overrides.get(name)
+    busiest = heapq.nlargest(SHOWN, by_key.values(), key=lambda alike: _count(alike, "ready", "running"))
+    return LimitInfo(
+        kind=kind,
+        name=name,
+        allowed=by_hand or in_code or 1,
+        declared=in_code,
+        is_set_by_hand=by_hand is not None,
+        running=_count(groups, "running"),
+        waiting=_count(groups, "ready"),
+        delayed=_count(groups, "delayed"),
+        keys=len(by_key),
+        busiest=[_key_info(kind, alike) for alike in busiest if _count(alike, "ready", "running")],
+        queues=sorted({group.queue for group in groups}),
+        tasks=sorted({group.task for group in groups}),
+        late_tasks=sorted({group.task for group in groups if group.keys.is_late}),
+    )
+
+
+def _key_info(kind: Kind, groups: list[Group]) -> KeyInfo:
+    labels = {_label(kind, group.keys) for group in groups}
+    holders = sorted(group.id for group in groups if group.status == "running")
+    return KeyInfo(
+        label=PRIVATE if PRIVATE in labels else min(labels),  # another job's label would reveal a private argument
+        running=len(holders),
+        waiting=_count(groups, "ready"),
+        holders=holders[:SHOWN],
+    )

@@ -1,0 +1,99 @@
+"""The keys of a unique or limited job, as its message carries them in the header `dibs-keys`.
+
+A job with keys is a gated job. The header stays the same over retries, replays and moves. It contains digests of the
+arguments, which can be guessed, so only the labels may be shown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.errors import BadOption
+from dibs.model.message import Message
+
+KEYS = "dibs-keys"
+#: The label of a private job's keys.
+PRIVATE = "private"
+#: In characters.
+MAX_LIMIT_NAME, MAX_LABEL = 200, 120
+MAX_RUNNING = 1_000_000_000
+
+_Digest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")]
+_Label = Annotated[str, msgspec.Meta(max_length=MAX_LABEL)]
+
+
+class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The unique key and the limit of one job. At least one of them is set."""
+
+    #: A digest of the task's name and the key; "" if the job is not unique.
+    unique: _Digest = ""
+    #: The key for people, as in `customer_id=7`.
+    unique_label: _Label = ""
+    #: `while_running="skip"`: a call that meets a running job is dropped.
+    skips: bool = False
+    #: The limit's name; "" if the job is not limited.
+    limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
+    #: A digest of the values of `by`; "" for a limit without `by`.
+    by: _Digest = ""
+    by_label: _Label = ""
+    #: The limit's number in the producer's code. It counts only if no worker declares one and none is set by hand.
+    running: Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)] = 1
+    #: A worker added keys that the producer had not sent.
+    is_late: bool = False
+
+    @property
+    def limit_key(self) -> str:
+        """The key that jobs of this limit and value share, or "". It never equals a unique key."""
+        return self.limit and f"{self.limit}:{self.by}"
+
+    def capacities(self, numbers: Mapping[str, int]) -> dict[str, int]:
+        """Return each key with the number of jobs that may hold it. `numbers` has the current limits by name."""
+        capacities = {self.unique: 1} if self.unique else {}
+        if self.limit:
+            capacities[self.limit_key] = numbers.get(self.limit, self.running)
+        return capacities
+
+
+def read_keys(headers: Mapping[str, Any]) -> Keys | None:
+    """Return the keys in these headers. An invalid header counts as none."""
+    if KEYS not in headers:
+        return None
+    try:
+        keys = msgspec.convert(headers[KEYS], Keys)
+    except (msgspec.ValidationError, UnicodeError):
+        return None
+    return keys if (keys.unique or keys.limit) and keys.limit.isprintable() else None
+
+
+def with_keys(message: Message, keys: Keys) -> Message:
+    """Return the message with these keys."""
+    return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
+
+
+def bring_forward(waiting: Message, call: Message) -> Message:
+    """Merge a call into a waiting job: the earlier time, the higher priority and the later expiry win."""
+    return replace(
+        waiting,
+        due=None if waiting.due is None or call.due is None else min(waiting.due, call.due),
+        priority=max(waiting.priority, call.priority),
+        expires=None if waiting.expires is None or call.expires is None else max(waiting.expires, call.expires),
+    )
+
+
+def check_limit_name(name: object) -> str:
+    """Return the name of a limit, or raise `BadOption`."""
+    if isinstance(name, str) and 0 < len(name) <= MAX_LIMIT_NAME and name.isprintable():
+        return name
+    raise BadOption(f"Invalid limit name {name!r:.80}. Use 1 to {MAX_LIMIT_NAME} printable characters.")
+
+
+def check_running(name: str, running: object) -> int:
+    """Return the number of a limit, or raise `BadOption`."""
+    if isinstance(running, int) and not isinstance(running, bool) and 1 <= running <= MAX_RUNNING:
+        return int(running)
+    advice = " To stop its jobs, pause their queue." if running == 0 else ""
+    raise BadOption(f"Limit {name!r}: running={running!r:.40} must be an integer from 1 to {MAX_RUNNING:,}.{advice}")
