@@ -17,7 +17,7 @@ from dibs.brokers.contract import QueueInfo
 from dibs.dashboard.access import Access
 from dibs.dashboard.gate import Cookies
 from dibs.dashboard.site import Site
-from dibs.dashboard.source import Board, Source
+from dibs.dashboard.source import DataSource, StatusBoard
 from dibs.ledger.life import JobInfo, Progress, RunInfo
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
@@ -41,7 +41,7 @@ httpx.ConnectTimeout: timed out after 10.0 s: https://hooks.example.com/orders""
 _DEAD = "01993f2c-7a10-7c3e-9d52-aa61f2c0e9b1"
 
 
-class Shop(Source):
+class Shop(DataSource):
     """What happened in the shop, the same each time but for the clock."""
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class Shop(Source):
             self._work("web-2:3388", 4, _WEB, since=back),
         ]
 
-    def board(self) -> Board:
+    def board(self) -> StatusBoard:
         """Return four queues and three workers."""
         counts = (("default", 37, 7, 3), ("mail", 4, 5, 2), ("reports", 3, 2, 0), ("webhooks", 0, 10, 4))
         queues = [
@@ -73,7 +73,7 @@ class Shop(Source):
             )
             for name, ready, delayed, dead in counts
         ]
-        return Board(at=self._now, location="/srv/shop/dibs.db", queues=queues, workers=self._workers)
+        return StatusBoard(at=self._now, location="/srv/shop/dibs.db", queues=queues, workers=self._workers)
 
     def minutes(self, since: int) -> list[Minute]:
         """Return an hour with a slow quarter in it."""

@@ -15,7 +15,7 @@ from dibs import BadOption
 from dibs.dashboard import dashboard
 from dibs.dashboard.access import Access, is_loopback
 from dibs.dashboard.mount import make_site
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run
 from tests.dashboard.scenes import Scene, busy
@@ -179,7 +179,7 @@ def test_hidden_arguments_are_nowhere(scene: Scene) -> None:
 
     assert "hides arguments and results" in page
     assert "order" not in page
-    hidden = Source(scene.app, hides_arguments=True).job(dead)
+    hidden = DataSource(scene.app, hides_arguments=True).job(dead)
     assert hidden is not None
     assert (hidden.body, hidden.result) == (None, None)
 

@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, expect
 from dibs import Dibs
 from dibs.brokers.contract import Queue
 from dibs.dashboard.actions import ACTIONS, Form
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
@@ -144,6 +144,6 @@ def test_of_letters_with_one_id_those_that_fit_the_filter_are_dropped(rabbit_nod
         form = Form({"queue": ["a"], "reason": ["expired"], "asked": [str(now_ms())], "count": ["1"]})
 
         with closing(Dibs(world.url, namespace=world.namespace)) as app:
-            assert ACTIONS["drop-all"].act(Source(app, hides_arguments=False), form) == 1
+            assert ACTIONS["drop-all"].act(DataSource(app, hides_arguments=False), form) == 1
 
         assert [letter.reason for letter in broker.dead("a", limit=2)] == ["failed"]

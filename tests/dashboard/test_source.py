@@ -12,7 +12,7 @@ import pytest
 from dibs import BrokerUnavailable
 from dibs.brokers.contract import QueueInfo
 from dibs.dashboard import source as module
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.outcome import Done
 from tests.dashboard.scenes import Scene, a_run
 from tests.waiting import until
@@ -35,14 +35,14 @@ def counted(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_pages_that_are_asked_for_together_share_a_count(scene, counted, monkeypatch):
     monkeypatch.setattr(module, "_FRESH", 600.0)
     monkeypatch.setattr(module, "_STALE", 600.0)
-    source = Source(scene.app, hides_arguments=False)
+    source = DataSource(scene.app, hides_arguments=False)
 
     assert source.board() is source.board()
     assert len(counted) == 1
 
 
 def test_what_was_changed_is_counted_at_once(scene: Scene, counted: list[str]) -> None:
-    source = Source(scene.app, hides_arguments=False)
+    source = DataSource(scene.app, hides_arguments=False)
     source.board()
     scene.send("new")
 
@@ -53,7 +53,7 @@ def test_what_was_changed_is_counted_at_once(scene: Scene, counted: list[str]) -
 
 
 def test_what_is_changed_during_a_count_is_counted_again(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    source, count = Source(scene.app, hides_arguments=False), scene.broker.queues
+    source, count = DataSource(scene.app, hides_arguments=False), scene.broker.queues
 
     def change(*names: frozenset[str]) -> list[QueueInfo]:
         found = count(*names)
@@ -72,7 +72,7 @@ def test_a_long_count_is_made_at_the_side(scene: Scene, counted: list[str], monk
     monkeypatch.setattr(module, "_LONG", 0.0)
     monkeypatch.setattr(module, "_FRESH", 0.0)
     monkeypatch.setattr(module, "_SHARE", 0.0)
-    source = Source(scene.app, hides_arguments=False)
+    source = DataSource(scene.app, hides_arguments=False)
     first = source.board()
     scene.send("new")
 
@@ -86,7 +86,7 @@ def test_a_long_count_that_fails_is_told_to_who_asks_next(scene: Scene, monkeypa
     monkeypatch.setattr(module, "_LONG", 0.0)
     monkeypatch.setattr(module, "_FRESH", 0.0)
     monkeypatch.setattr(module, "_SHARE", 0.0)
-    source = Source(scene.app, hides_arguments=False)
+    source = DataSource(scene.app, hides_arguments=False)
     source.board()
 
     def refuse(*_: object) -> None:
@@ -107,7 +107,7 @@ def test_a_long_count_that_fails_is_told_to_who_asks_next(scene: Scene, monkeypa
 def test_how_far_a_ledger_was_read_is_told_while_it_is_read_first(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, ledger = Source(scene.app, hides_arguments=False), scene.broker.ledger
+    source, ledger = DataSource(scene.app, hides_arguments=False), scene.broker.ledger
     told = []
 
     def refresh() -> None:
@@ -127,7 +127,7 @@ def test_threads_are_left_to_others_while_a_ledger_is_read_first(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "_PATIENCE", 0.1)
-    source, is_read = Source(scene.app, hides_arguments=False), threading.Event()
+    source, is_read = DataSource(scene.app, hides_arguments=False), threading.Event()
     monkeypatch.setattr(scene.broker.ledger, "refresh", lambda: is_read.wait(60))
     scene.send("default")
 
@@ -146,7 +146,7 @@ def test_depths_that_were_seen_stand_in_the_minutes(scene, monkeypatch):
     now = time.time_ns()  # the minute must not change
     monkeypatch.setattr(time, "time_ns", lambda: now)
     monkeypatch.setattr(time, "time", lambda: now / 1e9)
-    source = Source(scene.app, hides_arguments=False)
+    source = DataSource(scene.app, hides_arguments=False)
     scene.send("a")
     scene.ran("b", Done(run=a_run()))
 

@@ -15,10 +15,10 @@ import pytest
 from dibs import BrokerUnavailable
 from dibs.dashboard import watch as module
 from dibs.dashboard.page import Query
-from dibs.dashboard.view import View
-from dibs.dashboard.watch import News, Watch, encode
+from dibs.dashboard.view import PageView
+from dibs.dashboard.watch import Broadcaster, PageUpdate, encode
 
-VIEW, OTHER = (View(path, Query(), "") for path in ("/", "/jobs"))
+VIEW, OTHER = (PageView(path, Query(), "") for path in ("/", "/jobs"))
 
 
 class Looks:
@@ -26,11 +26,11 @@ class Looks:
 
     def __init__(self) -> None:
         self.count = 0
-        self.views: set[View] = set()
+        self.views: set[PageView] = set()
         self.regions: dict[str, str] = {"live_a": "one"}
         self.error: Exception | None = None
 
-    def __call__(self, view: View) -> dict[str, str]:
+    def __call__(self, view: PageView) -> dict[str, str]:
         self.count += 1
         self.views.add(view)
         if self.error is not None:
@@ -49,20 +49,20 @@ def why_late(seconds: float) -> str:
     return f"The broker has not answered for {seconds:g} seconds."
 
 
-def watched(looks: Looks, story: Callable[[Watch], Coroutine[Any, Any, None]]) -> None:
+def watched(looks: Looks, story: Callable[[Broadcaster], Coroutine[Any, Any, None]]) -> None:
     """Tell a story with a watch in it, in an event loop of its own."""
     with ThreadPoolExecutor(1) as threads:
-        asyncio.run(asyncio.wait_for(story(Watch(looks, why_late, threads)), 30))
+        asyncio.run(asyncio.wait_for(story(Broadcaster(looks, why_late, threads)), 30))
 
 
-async def next_news(follow: AsyncIterator[News | None]) -> News:
+async def next_news(follow: AsyncIterator[PageUpdate | None]) -> PageUpdate:
     """Wait for the next news."""
     while (news := await anext(follow)) is None:
         pass
     return news
 
 
-def is_idle(watch: Watch) -> bool:
+def is_idle(watch: Broadcaster) -> bool:
     """Tell whether nobody looks, at this moment."""
     return watch.is_idle
 
@@ -77,12 +77,12 @@ async def count_past(looks: Looks, more: int) -> None:
 def test_a_viewer_is_told_everything_once_and_then_what_changed() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         looks.regions["live_b"] = "same"
         async with aclosing(watch.follow(VIEW)) as follow:
-            assert await next_news(follow) == News({"live_a": "one", "live_b": "same"})
+            assert await next_news(follow) == PageUpdate({"live_a": "one", "live_b": "same"})
             looks.regions["live_a"] = "two"
-            assert await next_news(follow) == News({"live_a": "two"})
+            assert await next_news(follow) == PageUpdate({"live_a": "two"})
 
     watched(looks, story)
 
@@ -90,7 +90,7 @@ def test_a_viewer_is_told_everything_once_and_then_what_changed() -> None:
 def test_nobody_looks_for_nobody() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             await next_news(follow)
             assert not is_idle(watch)
@@ -106,11 +106,11 @@ def test_nobody_looks_for_nobody() -> None:
 def test_a_hundred_viewers_of_one_page_cost_one_look() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         follows = [watch.follow(VIEW) for _ in range(100)]
         seen = await asyncio.gather(*(next_news(follow) for follow in follows))
         assert looks.count <= 3  # not a hundred: one, and those that came while the hundred were told
-        assert seen == [News({"live_a": "one"})] * 100
+        assert seen == [PageUpdate({"live_a": "one"})] * 100
         for follow in follows:
             await follow.aclose()
         assert watch.is_idle
@@ -121,13 +121,13 @@ def test_a_hundred_viewers_of_one_page_cost_one_look() -> None:
 def test_a_slow_viewer_gets_the_newest_and_nothing_piles_up() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             await next_news(follow)
             for number in range(50):
                 looks.regions["live_a"] = f"news {number}"
                 await count_past(looks, 2)
-            assert await next_news(follow) == News({"live_a": "news 49"})
+            assert await next_news(follow) == PageUpdate({"live_a": "news 49"})
 
     watched(looks, story)
 
@@ -135,13 +135,13 @@ def test_a_slow_viewer_gets_the_newest_and_nothing_piles_up() -> None:
 def test_a_broker_that_is_gone_is_told_and_its_return() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             await next_news(follow)
             looks.error = BrokerUnavailable("it is gone")
-            assert await next_news(follow) == News({}, "it is gone")
+            assert await next_news(follow) == PageUpdate({}, "it is gone")
             looks.error = None
-            assert await next_news(follow) == News({}, None)
+            assert await next_news(follow) == PageUpdate({}, None)
 
     watched(looks, story)
 
@@ -149,7 +149,7 @@ def test_a_broker_that_is_gone_is_told_and_its_return() -> None:
 def test_that_a_broker_is_gone_is_found_out_for_one_view_and_told_to_all() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow, aclosing(watch.follow(OTHER)) as other:
             await asyncio.gather(next_news(follow), next_news(other))
             looks.error = BrokerUnavailable("it is gone")
@@ -166,18 +166,18 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
     monkeypatch.setattr(module, "_SILENCE", 0.05)
     looks, answer = Looks(), threading.Event()
 
-    def hang(view: View) -> dict[str, str]:
+    def hang(view: PageView) -> dict[str, str]:
         answer.wait(20)
         return looks(view)
 
     async def story() -> None:
-        watch = Watch(hang, why_late, threads)
+        watch = Broadcaster(hang, why_late, threads)
         async with aclosing(watch.follow(VIEW)) as follow:
             assert "has not answered" in str((await next_news(follow)).gone)
             answer.set()
             while (news := await next_news(follow)).gone:
                 assert "has not answered" in news.gone
-            assert news == News({"live_a": "one"})
+            assert news == PageUpdate({"live_a": "one"})
 
     with ThreadPoolExecutor(1) as threads:
         asyncio.run(asyncio.wait_for(story(), 30))
@@ -186,7 +186,7 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
 def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCaptureFixture) -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             looks.error = ZeroDivisionError("a fault")
             assert "could not be rendered" in str((await next_news(follow)).gone)
@@ -201,7 +201,7 @@ def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCapture
 def test_a_page_that_stays_open_does_not_grow() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         async with aclosing(watch.follow(VIEW)) as follow:
             for number in range(200):
                 looks.regions["live_a"] = f"{number:1000}"
@@ -222,7 +222,7 @@ def test_a_page_that_stays_open_does_not_grow() -> None:
 def test_close_sends_everybody_away() -> None:
     looks = Looks()
 
-    async def story(watch: Watch) -> None:
+    async def story(watch: Broadcaster) -> None:
         follow = watch.follow(VIEW)
         await next_news(follow)
         watch.close()
@@ -235,7 +235,7 @@ def test_close_sends_everybody_away() -> None:
 
 
 def test_news_with_lines_and_markup_are_one_event() -> None:
-    sent = encode(News({"live_a": "<p>one\n\ntwo</p>\r\n"}))
+    sent = encode(PageUpdate({"live_a": "<p>one\n\ntwo</p>\r\n"}))
 
     assert sent.startswith(b"event: news\ndata: {")
     assert sent.endswith(b"}\n\n")

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import pytest
 
 from dibs.text.escaping import amount
-from dibs.top.cells import Line, plain, width_of
+from dibs.top.cells import StyledLine, plain, width_of
 from dibs.top.drawing import draw, share, snapshot
 from dibs.top.look import Look, Rates
 from dibs.top.terminal import STYLES
-from dibs.top.view import Cursor, Deed, State, View
+from dibs.top.view import Cursor, Operation, UiState, View
 from dibs.top.wording import moment
 from tests.top.views import NOW, busy, failure, queue, running, worker
 
@@ -55,7 +55,7 @@ def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     time.tzset()
 
 
-def text_of(lines: list[Line]) -> str:
+def text_of(lines: list[StyledLine]) -> str:
     return "\n".join(map(plain, lines))
 
 
@@ -93,7 +93,7 @@ def test_a_snapshot_has_all_but_older_failures_and_nothing_for_keys() -> None:
 
 @pytest.mark.parametrize("height", [1, 3, 5, 10, 14, 24, 40, 200])
 @pytest.mark.parametrize("width", [1, 20, 60, 80, 120, 300])
-@pytest.mark.parametrize("view", [busy(), crowd(), busy(look=None), busy(state=State(is_help=True))])
+@pytest.mark.parametrize("view", [busy(), crowd(), busy(look=None), busy(state=UiState(is_help=True))])
 def test_it_fills_the_screen_exactly_and_is_never_too_wide(view: View, width: int, height: int) -> None:
     lines = draw(view, width, height)
 
@@ -111,7 +111,7 @@ def test_strangers_text_stays_in_its_place(width: int) -> None:
     )
 
     for pane in ("queues", "workers", "failures"):
-        lines = draw(busy(look=look, state=State(pane=pane)), width, 24)
+        lines = draw(busy(look=look, state=UiState(pane=pane)), width, 24)
         shown = "".join(text for line in lines for text, _ in line)
         assert shown.isprintable()
         assert max(width_of("".join(text for text, _ in line)) for line in lines) <= width
@@ -123,7 +123,7 @@ def test_wide_signs_take_two_columns_and_accents_none() -> None:
 
 
 def test_the_chosen_row_is_in_sight_and_the_title_says_where_there_are_more() -> None:
-    view = crowd(state=State(pane="failures", cursors={"failures": Cursor("dead-50", 50)}))
+    view = crowd(state=UiState(pane="failures", cursors={"failures": Cursor("dead-50", 50)}))
 
     shown = text_of(draw(view, 80, 24))
 
@@ -133,13 +133,13 @@ def test_the_chosen_row_is_in_sight_and_the_title_says_where_there_are_more() ->
 
 
 def test_a_row_that_is_gone_leaves_its_place_to_the_next_one() -> None:
-    view = busy(state=State(pane="failures", cursors={"failures": Cursor("gone", 1)}))
+    view = busy(state=UiState(pane="failures", cursors={"failures": Cursor("gone", 1)}))
 
     assert "job dead-2" in text_of(draw(view, 80, 24))
 
 
 def test_a_low_terminal_shows_the_pane_in_use_alone() -> None:
-    shown = text_of(draw(crowd(state=State(pane="workers")), 80, 10))
+    shown = text_of(draw(crowd(state=UiState(pane="workers")), 80, 10))
 
     assert "WORKERS" in shown
     assert "QUEUES" not in shown
@@ -173,7 +173,7 @@ def test_without_a_ledger_it_does_not_say_that_there_are_no_workers() -> None:
 
 
 def test_what_is_to_be_done_is_asked_first() -> None:
-    shown = draw(busy(state=State(question=Deed("pause", "default", name="default"))), 80, 24)
+    shown = draw(busy(state=UiState(question=Operation("pause", "default", name="default"))), 80, 24)
 
     assert plain(shown[-1]) == " Pause queue default? y/n"
 
@@ -252,6 +252,6 @@ def test_large_counts_stay_whole_and_apart(count, cells):
 
 
 def test_the_question_before_a_cancel_warns_about_other_jobs():
-    view = busy(state=State(question=Deed("cancel", "job-1", name="it")))
+    view = busy(state=UiState(question=Operation("cancel", "job-1", name="it")))
 
     assert text_of(draw(view, 80, 24)).endswith(" Other jobs of its executor may be restarted.\n Cancel it? y/n")

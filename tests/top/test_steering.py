@@ -7,36 +7,36 @@ import pytest
 from dibs.top.keys import names
 from dibs.top.panes import Row, rows
 from dibs.top.steering import chosen, press
-from dibs.top.view import PANES, Deed, Pane, State, View
+from dibs.top.view import PANES, Operation, Pane, UiState, View
 from tests.top.views import busy
 
 
-def after(*keys: str, view: View | None = None, state: State | None = None) -> tuple[State, list[Deed]]:
+def after(*keys: str, view: View | None = None, state: UiState | None = None) -> tuple[UiState, list[Operation]]:
     """Return what the user is at after these keys, and what was done."""
     shown: dict[Pane, list[Row]] = {pane: rows(pane, view or busy()) for pane in PANES}
-    state, deeds = state or State(), list[Deed]()
+    state, operations = state or UiState(), list[Operation]()
     for key in keys:
-        state, deed = press(state, key, shown, page=5)
-        if deed is not None:
-            deeds.append(deed)
-    return state, deeds
+        state, operation = press(state, key, shown, page=5)
+        if operation is not None:
+            operations.append(operation)
+    return state, operations
 
 
 @pytest.mark.parametrize(
-    ("keys", "deed"),
+    ("keys", "operation"),
     [
-        (["p"], Deed("pause", "default", name="default")),
-        (["down", "p"], Deed("resume", "mail", name="mail")),
-        (["2", "down", "c"], Deed("cancel", "job-2", name="tasks.report job-2")),
-        (["tab", "tab", "r"], Deed("replay", "dead-1", queue="mail", name="tasks.welcome dead-1")),
+        (["p"], Operation("pause", "default", name="default")),
+        (["down", "p"], Operation("resume", "mail", name="mail")),
+        (["2", "down", "c"], Operation("cancel", "job-2", name="tasks.report job-2")),
+        (["tab", "tab", "r"], Operation("replay", "dead-1", queue="mail", name="tasks.welcome dead-1")),
     ],
 )
-def test_a_deed_is_done_once_it_is_confirmed(keys: list[str], deed: Deed) -> None:
+def test_a_operation_is_done_once_it_is_confirmed(keys: list[str], operation: Operation) -> None:
     asked, done_before = after(*keys)
     state, done = after("y", state=asked)
 
-    assert (asked.question, done_before) == (deed, [])
-    assert (state.question, done) == (None, [deed])
+    assert (asked.question, done_before) == (operation, [])
+    assert (state.question, done) == (None, [operation])
     assert after("y", state=state)[1] == []
 
 

@@ -64,7 +64,6 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
 
     from dibs.app import Dibs  # noqa: PLC0415
     from dibs.execution.loading import load_app  # noqa: PLC0415
-    from dibs.model.url import parse  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
@@ -74,11 +73,7 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
     if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself
         logging.getLogger("dibs.producer").addHandler(warnings)
     try:
-        if parse(app.url).scheme == "memory":  # `capabilities.is_shared` would cost every command a connection
-            raise UsageError(
-                f"{app.broker.location} exists only inside one process, so a command cannot reach it. Name "
-                "another broker with --url or DIBS_URL."
-            )
+        require_shared(app.url)
         if has_padding(options):
             remove_padding(options, app.broker, creates=enqueues)
         yield app
@@ -92,6 +87,20 @@ def open_broker(options: argparse.Namespace) -> Iterator[Broker]:
     """Yield the broker that is meant, with the app's queues declared where an app is named."""
     with open_app(options) as app:
         yield app.broker
+
+
+def require_shared(url: str) -> None:
+    """Raise `UsageError` for a broker that exists only inside one process.
+
+    The URL decides, because `capabilities` connects, and some commands must start while the server is down.
+    """
+    from dibs.model.url import parse  # noqa: PLC0415
+
+    if parse(url).scheme == "memory":
+        raise UsageError(
+            "memory:// exists only inside one process, so a command cannot reach it. "
+            "Name another broker with --url or DIBS_URL."
+        )
 
 
 def require_queues(app: Dibs, names: Collection[str] = ()) -> None:

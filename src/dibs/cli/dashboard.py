@@ -61,7 +61,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Serve until a signal ends it."""
     try:
-        from dibs.dashboard.server import Server  # noqa: PLC0415 -- needs the extra, and takes its time
+        from dibs.dashboard.server import DashboardServer  # noqa: PLC0415 -- needs the extra, and takes its time
         from dibs.dashboard.suggestions import Target  # noqa: PLC0415
     except ModuleNotFoundError as error:
         raise UsageError(
@@ -72,7 +72,7 @@ def run(options: argparse.Namespace) -> int:
     access = _read_access(options)
     target = Target(options.app or None, options.url)
     with open_app(options) as app:
-        server = Server(
+        server = DashboardServer(
             app, host, port, access, read_only=options.read_only, hide_arguments=options.hide_arguments, target=target
         )
         # Not the broker's own word, which may not be there yet.

@@ -6,7 +6,7 @@ import argparse
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import add_broker, add_json, print_json, read_queue
+from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
 from dibs.text.escaping import visible
 from dibs.version import VERSION
@@ -136,11 +136,12 @@ def _examine(options: argparse.Namespace) -> Scene:
     from dibs.app import Dibs  # noqa: PLC0415
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.doctor.scene import gather  # noqa: PLC0415
-    from dibs.errors import BrokerError, UsageError  # noqa: PLC0415
+    from dibs.errors import BrokerError  # noqa: PLC0415
     from dibs.execution.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
     app = load_app(options.app) if options.app else Dibs()
+    require_shared(options.url or app.url)
     broker = connect(
         options.url or app.url,
         namespace=app.namespace,
@@ -148,8 +149,6 @@ def _examine(options: argparse.Namespace) -> Scene:
         may_declare=False,
         may_create=False,
     )
-    if broker.location == "memory://":
-        raise UsageError("memory:// exists only inside one process. Name another broker with --url or DIBS_URL.")
     try:
         with suppress(BrokerError):  # the examination reports it
             remove_padding(options, broker)

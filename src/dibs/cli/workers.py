@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print_table
 from dibs.cli.shown import age, megabytes
+from dibs.ledger.slots import busy
 
 if TYPE_CHECKING:
     from dibs.ledger.snapshot import Snapshot
@@ -63,8 +64,7 @@ def _row(worker: Snapshot, now: float) -> dict[str, Any]:
         "worker": worker.worker + " (stopping)" * worker.is_ending,
         "queues": ", ".join(worker.queues),
         "slots": worker.slots,
-        # What an executor holds ahead is about to run, not running.
-        "running": min(sum(executor.held for executor in worker.executors), worker.slots),
+        "running": busy(worker),
         "done": worker.ended.get("done", 0),
         "failed": worker.ended.get("retry", 0) + worker.ended.get("dead", 0),
         "memory": megabytes(memory),

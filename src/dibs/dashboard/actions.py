@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
 
@@ -84,59 +84,59 @@ class Action(NamedTuple):
     """One thing that a button does."""
 
     #: Does it, and returns how many it was done to.
-    act: Callable[[Source, Form], int]
+    act: Callable[[DataSource, Form], int]
     #: What is said afterwards: of one, of none, of many.
     said: str
     #: What is asked before; None: nothing.
-    question: Callable[[Source, Form], Question] | None = None
+    question: Callable[[DataSource, Form], Question] | None = None
     #: The word on the button that does it.
     verb: str = ""
 
 
-def _pause(source: Source, form: Form) -> int:
+def _pause(source: DataSource, form: Form) -> int:
     source.pause(form.one("queue"))
     return 1
 
 
-def _resume(source: Source, form: Form) -> int:
+def _resume(source: DataSource, form: Form) -> int:
     source.resume(form.one("queue"))
     return 1
 
 
-def _ask_cancel(_: Source, form: Form) -> Question:
+def _ask_cancel(_: DataSource, form: Form) -> Question:
     # Also for a waiting job: it may start before the answer.
     warning = "If the job is running, other jobs of its executor may be restarted."
     return Question(f"Cancel job {form.one('id')}?", warning=warning)
 
 
-def _cancel(source: Source, form: Form) -> int:
+def _cancel(source: DataSource, form: Form) -> int:
     answers = source.cancel([form.one("id")])
     return sum(answer in {"cancelled", "requested"} for answer in answers.values())
 
 
-def _replay(source: Source, form: Form) -> int:
+def _replay(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
     return sum(source.replay(queue, Selection(ids=ids)) for queue, ids in letters.items())
 
 
-def _drop(source: Source, form: Form) -> int:
+def _drop(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
     return sum(source.drop(queue, Selection(ids=ids)) for queue, ids in letters.items())
 
 
-def _replay_all(source: Source, form: Form) -> int:
+def _replay_all(source: DataSource, form: Form) -> int:
     return sum(source.replay(queue, selection) for queue, selection in _asked_about(source, form).items())
 
 
-def _drop_all(source: Source, form: Form) -> int:
+def _drop_all(source: DataSource, form: Form) -> int:
     return sum(source.drop(queue, selection) for queue, selection in _asked_about(source, form).items())
 
 
-def _asked_about(source: Source, form: Form) -> dict[str, Selection]:
+def _asked_about(source: DataSource, form: Form) -> dict[str, Selection]:
     """Return the letters that the question was about, by queue: others may have died while somebody thought.
 
     By their ids and the filters: on RabbitMQ several letters may have one id.
@@ -152,21 +152,21 @@ def _asked_about(source: Source, form: Form) -> dict[str, Selection]:
     return {queue: msgspec.structs.replace(selection, ids=ids) for queue, ids in found.items()}
 
 
-def _fitting(source: Source, form: Form, asked: int) -> dict[str, frozenset[str]]:
+def _fitting(source: DataSource, form: Form, asked: int) -> dict[str, frozenset[str]]:
     """Return the letters that fit the page's filters and were dead at that time, by queue."""
     selection = form.filtered(asked)
     found = {queue: source.dead_before(queue, selection, asked) for queue in _queues(source, form)}
     return {queue: ids for queue, ids in found.items() if ids}
 
 
-def _queues(source: Source, form: Form) -> list[str]:
+def _queues(source: DataSource, form: Form) -> list[str]:
     """Return the queue that is meant, or all that have dead letters."""
     named = (form.fields.get("queue") or [""])[0]
     return [named] if named else [queue.name for queue in source.board().queues if queue.dead]
 
 
-def _ticked(verb: str) -> Callable[[Source, Form], Question]:
-    def ask(_: Source, form: Form) -> Question:
+def _ticked(verb: str) -> Callable[[DataSource, Form], Question]:
+    def ask(_: DataSource, form: Form) -> Question:
         return Question(f"{verb} {_letters(sum(map(len, form.letters().values())))}?")
 
     return ask
@@ -176,8 +176,8 @@ def _letters(count: int) -> str:
     return f"{count:,} dead letter{'s' if count != 1 else ''}"
 
 
-def _all_fitting(verb: str) -> Callable[[Source, Form], Question]:
-    def ask(source: Source, form: Form) -> Question:
+def _all_fitting(verb: str) -> Callable[[DataSource, Form], Question]:
+    def ask(source: DataSource, form: Form) -> Question:
         asked = now_ms()
         count = sum(map(len, _fitting(source, form, asked).values()))
         selection, queue = form.filtered(asked), (form.fields.get("queue") or [""])[0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.text.spelling import full_task_name, nearest
 
 
@@ -17,7 +17,7 @@ class Filters(NamedTuple):
     unknown: dict[str, list[str]]
 
 
-def resolve(source: Source, queue: str | None, task: str | None) -> Filters:
+def resolve(source: DataSource, queue: str | None, task: str | None) -> Filters:
     """Return the names that the typed ones stand for."""
     unknown: dict[str, list[str]] = {}
     board = source.board()

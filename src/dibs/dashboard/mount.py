@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from dibs.dashboard.access import Access
 from dibs.dashboard.gate import Cookies
 from dibs.dashboard.site import Site
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.errors import BadOption
 
@@ -68,7 +68,7 @@ def make_site(
         target: for the commands that pages suggest.
     """
     return Site(
-        Source(app, hides_arguments=hide_arguments),
+        DataSource(app, hides_arguments=hide_arguments),
         access,
         is_read_only=read_only,
         is_local=is_local,

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.errors import UsageError
 from dibs.text.escaping import trimmed
 
@@ -26,7 +26,7 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
         return f"?{urlencode(given)}" if given else "?"
 
 
-class Page(NamedTuple):
+class PageSpec(NamedTuple):
     """One of the pages."""
 
     path: str
@@ -35,7 +35,7 @@ class Page(NamedTuple):
     short: str
     template: str
     query: type[Query]
-    look: Callable[[Source, Any], Shown]
+    look: Callable[[DataSource, Any], Shown]
 
 
 class BadQuery(UsageError):

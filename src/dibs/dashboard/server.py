@@ -24,7 +24,7 @@ _CONNECTIONS = VIEWERS + 100
 _GRACE = 3
 
 
-class Server:
+class DashboardServer:
     """One address with a dashboard behind it."""
 
     def __init__(

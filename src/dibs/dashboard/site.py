@@ -22,10 +22,10 @@ from dibs.dashboard.actions import ACTIONS, Form, Question, said
 from dibs.dashboard.gate import Cookies, Gate
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
-from dibs.dashboard.view import Renderer, View
-from dibs.dashboard.watch import Watch, stream
+from dibs.dashboard.view import PageView, Renderer
+from dibs.dashboard.watch import Broadcaster, stream
 from dibs.errors import BrokerError, DibsError
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
@@ -49,7 +49,14 @@ class Site:
     """All that answers requests."""
 
     def __init__(
-        self, source: Source, access: Access, *, is_read_only: bool, is_local: bool, cookies: Cookies, target: Target
+        self,
+        source: DataSource,
+        access: Access,
+        *,
+        is_read_only: bool,
+        is_local: bool,
+        cookies: Cookies,
+        target: Target,
     ) -> None:
         self._source = source
         self._access = access
@@ -59,7 +66,7 @@ class Site:
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
         #: From where somebody tries to log in at this moment.
         self._guests: set[str] = set()
-        self.watch = Watch(self._renderer.regions, source.why_late, self._threads)
+        self.watch = Broadcaster(self._renderer.regions, source.why_late, self._threads)
         static = StaticFiles(directory=Path(__file__).parent / "static")
         self.app = Starlette(
             routes=[
@@ -86,7 +93,7 @@ class Site:
     async def _page(self, request: Request) -> Response:
         pairs = [pair for pair in request.query_params.multi_items() if pair[0] not in _DID]
         path = _inner_path(request)
-        view = View(path, read_query(PAGES[path].query, pairs), _root(request))
+        view = PageView(path, read_query(PAGES[path].query, pairs), _root(request))
         if "text/event-stream" in request.headers.get("accept", ""):
             return self._stream(view)
         did = said(request.query_params.get("did"), request.query_params.get("n"))
@@ -100,7 +107,7 @@ class Site:
             why = self._source.why_late(_PATIENCE)
         return HTMLResponse(self._renderer.page_without(view, why, **more), 503)
 
-    def _stream(self, view: View) -> Response:
+    def _stream(self, view: PageView) -> Response:
         if self.watch.is_full:
             raise HTTPException(503, "Too many pages are open. Close some.")
         headers = {"x-accel-buffering": "no"}  # nginx would keep events back

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo, attended
-from dibs.dashboard.slots import running
 from dibs.errors import BrokerBusy, BrokerError, LedgerUnavailable
 from dibs.functions.function import signature_of
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import JobInfo, JobSelection, Page
+from dibs.ledger.slots import running
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -41,7 +41,7 @@ _MINUTES = 60
 _TASKS_FRESH = 30.0
 
 
-class Board(msgspec.Struct, frozen=True, kw_only=True):
+class StatusBoard(msgspec.Struct, frozen=True, kw_only=True):
     """How the queues are at one moment."""
 
     at: int
@@ -65,7 +65,7 @@ class Board(msgspec.Struct, frozen=True, kw_only=True):
         return sum(job.queue == queue.name for worker in self.workers for job in running(worker))
 
 
-class Source:
+class DataSource:
     """The broker and the ledger of one app, as the pages need them."""
 
     def __init__(self, app: Dibs, *, hides_arguments: bool) -> None:
@@ -74,7 +74,7 @@ class Source:
         self._lock = threading.Lock()
         #: The last board, if there is one. When something is changed from here another list takes this one's place:
         #: what a look finds that began before is not to be shown.
-        self._last: list[Board] = []
+        self._last: list[StatusBoard] = []
         #: Until when it is good enough, as `time.monotonic` says, and how long it took.
         self._fresh_until = 0.0
         self._took = 0.0
@@ -119,7 +119,7 @@ class Source:
             return f"The broker has not answered for {seconds:.0f} seconds."
         return f"Reading the ledger for the first time: {read / total:.0%} of {total:,} records."
 
-    def board(self) -> Board:
+    def board(self) -> StatusBoard:
         """Return how the queues are, or were a moment ago.
 
         Raises:
@@ -249,7 +249,7 @@ class Source:
         finally:
             self._is_counting = False
 
-    def _look(self) -> Board:
+    def _look(self) -> StatusBoard:
         began, last = time.monotonic(), self._last
         broker = self._app.broker
         workers, no_ledger, no_workers = _workers(broker)
@@ -263,7 +263,7 @@ class Source:
         if self._depths and self._depths[-1][0] == start:
             self._depths.pop()
         self._depths.append((start, depths))
-        board = Board(
+        board = StatusBoard(
             at=now,
             location=broker.location,
             queues=attended(queues, workers),

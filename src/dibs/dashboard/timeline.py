@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from itertools import pairwise
 from typing import NamedTuple
 
-from dibs.dashboard.slots import running
+from dibs.ledger.slots import running
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import PastRun, PastRuns
 
@@ -80,7 +80,7 @@ class Band(NamedTuple):
     left_out: int
 
 
-class Link(NamedTuple):
+class Connector(NamedTuple):
     """From a run that was lost to the one that came instead of it."""
 
     x1: float
@@ -97,7 +97,7 @@ class Timeline(NamedTuple):
     height: int
     bands: list[Band]
     bars: list[Bar]
-    links: list[Link]
+    links: list[Connector]
     #: Before this, in percent across, runs that are done are not drawn: there were too many.
     veil: float
     whole_since: int
@@ -265,7 +265,7 @@ def _merge(bars: Iterable[Bar]) -> list[Bar]:
     return merged
 
 
-def _link(bars: Iterable[Bar]) -> list[Link]:
+def _link(bars: Iterable[Bar]) -> list[Connector]:
     """Lead from each run that its worker did not survive to the next one of the same job."""
     by_job: dict[str, list[Bar]] = {}
     for bar in bars:
@@ -276,5 +276,5 @@ def _link(bars: Iterable[Bar]) -> list[Link]:
         for lost, after in pairwise(runs):
             if lost.outcome == "lost":
                 middle = (LANE - 3) / 2
-                links.append(Link(lost.left + lost.width, lost.top + middle, after.left, after.top + middle))
+                links.append(Connector(lost.left + lost.width, lost.top + middle, after.left, after.top + middle))
     return links

@@ -11,9 +11,9 @@ from urllib.parse import quote
 
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
-from dibs.dashboard.page import Page, Query, Shown
+from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.wording import FILTERS
 
@@ -22,7 +22,7 @@ LIVE = "live"
 _LAYOUT = "layout.html"
 
 
-class View(NamedTuple):
+class PageView(NamedTuple):
     """What somebody looks at: two who look at the same thing have the same value."""
 
     path: str
@@ -31,7 +31,7 @@ class View(NamedTuple):
     root: str
 
     @property
-    def page(self) -> Page:
+    def page(self) -> PageSpec:
         """Its page."""
         return PAGES[self.path]
 
@@ -39,7 +39,7 @@ class View(NamedTuple):
 class Renderer:
     """Makes HTML. Asks the source, so it blocks; may be shared between threads."""
 
-    def __init__(self, source: Source, *, is_read_only: bool, has_login: bool, target: Target) -> None:
+    def __init__(self, source: DataSource, *, is_read_only: bool, has_login: bool, target: Target) -> None:
         self._source = source
         self._environment = Environment(
             loader=PackageLoader("dibs.dashboard"),
@@ -59,7 +59,7 @@ class Renderer:
         }
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module
 
-    def page(self, view: View, **more: Any) -> str:
+    def page(self, view: PageView, **more: Any) -> str:
         """Return a whole page.
 
         Raises:
@@ -68,11 +68,11 @@ class Renderer:
         template = self._environment.get_template(view.page.template)
         return template.render(self._context(view, self._look(view)), gone=None, **more)
 
-    def page_without(self, view: View, why: str, **more: Any) -> str:
+    def page_without(self, view: PageView, why: str, **more: Any) -> str:
         """Return a page that says why the broker can't be asked. Asks nobody."""
         return self._environment.get_template("gone.html").render(self._context(view, {}), gone=why, **more)
 
-    def regions(self, view: View) -> dict[str, str]:
+    def regions(self, view: PageView) -> dict[str, str]:
         """Return the live blocks of a page by name.
 
         Raises:
@@ -89,10 +89,10 @@ class Renderer:
         """Return a page that only says something: an error, a question, the login."""
         return self._environment.get_template(name).render(self._fixed, root=root, **more)
 
-    def _look(self, view: View) -> Shown:
+    def _look(self, view: PageView) -> Shown:
         return view.page.look(self._source, view.query)
 
-    def _context(self, view: View, shown: Mapping[str, Any]) -> dict[str, Any]:
+    def _context(self, view: PageView, shown: Mapping[str, Any]) -> dict[str, Any]:
         return {
             **self._fixed,
             "zone": time.strftime("%Z"),

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.dashboard.view import View
+from dibs.dashboard.view import PageView
 from dibs.errors import BrokerUnavailable, DibsError
 
 #: Seconds from one look to the next, and at the most while the broker can't be asked.
@@ -29,7 +29,7 @@ VIEWERS = 200
 _log = logging.getLogger("dibs.dashboard")
 
 
-class News(msgspec.Struct, frozen=True):
+class PageUpdate(msgspec.Struct, frozen=True):
     """What is new to a viewer."""
 
     #: Live blocks that changed, by name.
@@ -60,21 +60,21 @@ class _Screen:
         self.changed.set()
         self.changed = asyncio.Event()
 
-    def since(self, version: int) -> News:
+    def since(self, version: int) -> PageUpdate:
         """Return what a viewer who has seen that version has not."""
-        return News({name: html for name, (at, html) in self.regions.items() if at > version}, self.gone)
+        return PageUpdate({name: html for name, (at, html) in self.regions.items() if at > version}, self.gone)
 
 
-class Watch:
+class Broadcaster:
     """The one poller of a dashboard. Lives in one event loop."""
 
     def __init__(
-        self, look: Callable[[View], dict[str, str]], why_late: Callable[[float], str], threads: Executor
+        self, look: Callable[[PageView], dict[str, str]], why_late: Callable[[float], str], threads: Executor
     ) -> None:
         self._look = look
         self._why_late = why_late
         self._threads = threads
-        self._screens: dict[View, _Screen] = {}
+        self._screens: dict[PageView, _Screen] = {}
         self._poller: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
 
@@ -92,7 +92,7 @@ class Watch:
         """Send all viewers away. Call it in the event loop."""
         self._closing.set()
 
-    async def follow(self, view: View) -> AsyncGenerator[News | None, None]:
+    async def follow(self, view: PageView) -> AsyncGenerator[PageUpdate | None, None]:
         """Yield what is new, all of it first; None now and then, while nothing is."""
         screen = self._screens.setdefault(view, _Screen())
         screen.viewers += 1
@@ -152,7 +152,7 @@ class Watch:
             pause = min(pause * 2, _PATIENCE) if is_gone else max(_PERIOD, took)
             await asyncio.sleep(max(pause - took, took))
 
-    def _ask(self, view: View) -> tuple[dict[str, str], str | None]:
+    def _ask(self, view: PageView) -> tuple[dict[str, str], str | None]:
         try:
             return self._look(view), None
         except BrokerUnavailable:
@@ -164,7 +164,7 @@ class Watch:
             return {}, "This page could not be rendered. See the dashboard's log."
 
 
-def encode(news: News | None) -> bytes:
+def encode(news: PageUpdate | None) -> bytes:
     """Return news as a server-sent event; a comment where there are none."""
     if news is None:
         return b": still here\n\n"
@@ -172,7 +172,7 @@ def encode(news: News | None) -> bytes:
     return b"event: news\ndata: " + msgspec.json.encode(data) + b"\n\n"
 
 
-async def stream(watch: Watch, view: View) -> AsyncIterator[bytes]:
+async def stream(watch: Broadcaster, view: PageView) -> AsyncIterator[bytes]:
     """Yield a view's events until the viewer leaves."""
     yield b"retry: 1000\n\n"
     follow = watch.follow(view)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.contract import QueueInfo
+from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import Snapshot
 from dibs.metrics.exposition import Family, Sample
 
@@ -63,7 +64,7 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
         gauge("dibs_worker_ending", "1 while the worker shuts down.", lambda one: int(one.is_ending)),
         gauge("dibs_worker_memory_bytes", "Resident memory of the supervisor.", lambda one: one.memory_bytes),
         gauge("dibs_slots", "Jobs that the worker can run concurrently.", lambda one: one.slots),
-        gauge("dibs_jobs_running", "Jobs that the worker is running.", _running),
+        gauge("dibs_jobs_running", "Jobs that the worker is running.", busy),
         gauge("dibs_executors", "Executor processes of the worker.", lambda one: len(one.executors)),
         Family(
             "dibs_executor_memory_bytes",
@@ -90,8 +91,3 @@ def _ended(snapshots: Sequence[Snapshot]) -> Family:
             for outcome, count in one.ended.items()
         ],
     )
-
-
-def _running(snapshot: Snapshot) -> int:
-    """Return how many jobs run: executors have some short ones ahead, which wait for a slot."""
-    return min(snapshot.slots, sum(executor.held for executor in snapshot.executors))

@@ -10,7 +10,7 @@ from dibs.text.escaping import visible
 #: A piece of text with its style: one of the keys of `terminal.STYLES`, or "".
 Span = tuple[str, str]
 #: A line of the screen.
-Line = tuple[Span, ...]
+StyledLine = tuple[Span, ...]
 
 
 def width_of(text: str) -> int:
@@ -56,7 +56,7 @@ def right(text: str, room: int) -> str:
     return " " * (room - width_of(shown)) + shown
 
 
-def fit(spans: Iterable[Span], room: int) -> Line:
+def fit(spans: Iterable[Span], room: int) -> StyledLine:
     """Return a line no wider than there is room for."""
     fitted: list[Span] = []
     for text, style in spans:
@@ -68,6 +68,6 @@ def fit(spans: Iterable[Span], room: int) -> Line:
     return tuple(fitted)
 
 
-def plain(line: Line) -> str:
+def plain(line: StyledLine) -> str:
     """Return a line without its styles."""
     return "".join(text for text, _ in line).rstrip()

@@ -6,10 +6,11 @@ import textwrap
 from collections.abc import Sequence
 
 from dibs.brokers.contract import QueueInfo
+from dibs.ledger.slots import busy
 from dibs.top import wording
-from dibs.top.cells import Line, fit, left, one_line
-from dibs.top.panes import Body, Row, body, busy
-from dibs.top.view import PANES, Deed, Pane, View
+from dibs.top.cells import StyledLine, fit, left, one_line
+from dibs.top.panes import PaneContent, Row, body
+from dibs.top.view import PANES, Operation, Pane, View
 
 #: Lower than this, only the pane that is in use is shown.
 _LOW = 14
@@ -46,12 +47,12 @@ _CANCEL_WARNING = "Other jobs of its executor may be restarted."
 _KEYS: dict[Pane, str] = {"queues": "p pause/resume", "workers": "c cancel", "failures": "r replay"}
 
 
-def draw(view: View, width: int, height: int) -> list[Line]:
+def draw(view: View, width: int, height: int) -> list[StyledLine]:
     """Return exactly `height` lines, none wider than `width`."""
     notice = _notice(view, width)
     room = max(height - _FRAME - len(notice), 0)
     if view.state.is_help:
-        middle: list[Line] = [((f"  {line}", ""),) for line in _HELP.splitlines()]
+        middle: list[StyledLine] = [((f"  {line}", ""),) for line in _HELP.splitlines()]
         detail = ""
     else:
         middle, detail = _panes(view, width, room)
@@ -61,7 +62,7 @@ def draw(view: View, width: int, height: int) -> list[Line]:
     return [fit(line, width) for line in lines[:height]]
 
 
-def snapshot(view: View, width: int) -> list[Line]:
+def snapshot(view: View, width: int) -> list[StyledLine]:
     """Return all of it, as many lines as it takes: for a pipe, or a terminal that can't be drawn on."""
     lines = [_head(view, width), _summary(view), *_notice(view, width)]
     for pane in PANES:
@@ -77,14 +78,14 @@ def page_rows(height: int) -> int:
     return max(1, (height - _FRAME) // len(PANES) - 2)
 
 
-def _head(view: View, width: int) -> Line:
+def _head(view: View, width: int) -> StyledLine:
     clock = wording.clock(view.now)
     name = "dibs top  "
     room = max(width - len(name) - len(clock) - 2, 0)
     return ((name, "title"), (left(view.location, room), ""), (f"  {clock}", "dim"))
 
 
-def _summary(view: View) -> Line:
+def _summary(view: View) -> StyledLine:
     look = view.look
     if view.trouble:
         return (
@@ -108,11 +109,11 @@ def _summary(view: View) -> Line:
     )
 
 
-def _notice(view: View, width: int) -> list[Line]:
+def _notice(view: View, width: int) -> list[StyledLine]:
     """Return what is wrong, on as many lines as are worth it."""
     note = view.look.note if view.look is not None else ""
     text, style = (view.trouble, "bad") if view.trouble else (note, "warn")
-    wrong: list[Line] = [((line, style),) for line in textwrap.wrap(text, width)[:_NOTICE]]
+    wrong: list[StyledLine] = [((line, style),) for line in textwrap.wrap(text, width)[:_NOTICE]]
     if view.look is None or view.trouble:
         return wrong
     waiting = sorted((info for info in view.look.queues if info.ready), key=lambda info: -info.ready)
@@ -121,13 +122,13 @@ def _notice(view: View, width: int) -> list[Line]:
     return wrong + _named("no consumer", lonely, "bad") + _named("paused", paused, "warn")
 
 
-def _named(what: str, queues: Sequence[QueueInfo], style: str) -> list[Line]:
+def _named(what: str, queues: Sequence[QueueInfo], style: str) -> list[StyledLine]:
     """Return a line with these queues, which may be out of sight below."""
     names = ", ".join(f"{one_line(info.name)} ({wording.number(info.ready)} ready)" for info in queues)
     return [((f"{what}: {names}", style),)] if names else []
 
 
-def _foot(view: View) -> Line:
+def _foot(view: View) -> StyledLine:
     state = view.state
     if state.question is not None:
         return ((f" {question(state.question)} ", "warn"), ("y/n", "title"))
@@ -138,18 +139,18 @@ def _foot(view: View) -> Line:
     return ((f" {_KEYS[state.pane]}   ↑↓ select   Tab pane   ? help   q quit", "dim"),)
 
 
-def question(deed: Deed) -> str:
+def question(operation: Operation) -> str:
     """Return what the user is asked before something is done."""
-    return _QUESTIONS[deed.verb].format(deed.name)
+    return _QUESTIONS[operation.verb].format(operation.name)
 
 
-def _panes(view: View, width: int, room: int) -> tuple[list[Line], str]:
+def _panes(view: View, width: int, room: int) -> tuple[list[StyledLine], str]:
     """Return the lines of all panes, and what there is to say of the row that is chosen."""
     pane = view.state.pane
     shown: tuple[Pane, ...] = PANES if room + _FRAME >= _LOW else (pane,)
-    bodies: dict[Pane, Body] = {name: body(name, view, width - _MARGIN) for name in shown}
+    bodies: dict[Pane, PaneContent] = {name: body(name, view, width - _MARGIN) for name in shown}
     heights = share([max(len(made.rows), 1) for made in bodies.values()], shown.index(pane), room - len(shown))
-    lines: list[Line] = []
+    lines: list[StyledLine] = []
     has_air = sum(heights) + 2 * len(shown) - 1 <= room
     for (name, made), height in zip(bodies.items(), heights, strict=True):
         lines += [()] * (has_air and bool(lines))
@@ -171,14 +172,14 @@ def _chosen(view: View, pane: Pane, rows: Sequence[Row]) -> int | None:
     return view.state.cursor(pane).place([row.key for row in rows]) if rows else None
 
 
-def _pane(view: View, pane: Pane, made: Body, height: int, width: int) -> list[Line]:
+def _pane(view: View, pane: Pane, made: PaneContent, height: int, width: int) -> list[StyledLine]:
     is_active = view.state.pane == pane
     chosen = _chosen(view, pane, made.rows) or 0
     top = max(0, min(chosen - height // 2, len(made.rows) - height))
     shown = made.rows[top : top + height]
     more = "↑" * (top > 0) + "↓" * (top + len(shown) < len(made.rows))
     title = ("▸ " if is_active else "  ") + left(_title(made, more), width - _MARGIN)
-    lines: list[Line] = [((title, "head" if is_active else "rest"),)]
+    lines: list[StyledLine] = [((title, "head" if is_active else "rest"),)]
     if not shown:
         return [*lines, ((f"  {made.empty}", "dim"),)][: height + 1]
     for place, row in enumerate(shown, top):
@@ -187,11 +188,11 @@ def _pane(view: View, pane: Pane, made: Body, height: int, width: int) -> list[L
     return lines
 
 
-def _title(made: Body, more: str = "") -> str:
+def _title(made: PaneContent, more: str = "") -> str:
     """Return what stands above a pane's rows, with arrows to those that are out of sight."""
     return left(f"{made.name} {made.count or ''} {more}", made.room) + made.heads
 
 
-def _lit(line: Line) -> Line:
+def _lit(line: StyledLine) -> StyledLine:
     """Return a line as that of the row that is chosen: bold, in its colours."""
     return tuple((text, f"{style} title".strip() if style != "dim" else "title") for text, style in line)

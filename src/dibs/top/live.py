@@ -1,4 +1,4 @@
-"""The live screen: draws what the looker saw, and does what keys say."""
+"""The live screen: draws what the poller saw, and does what keys say."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from dibs.model.message import now_ms
 from dibs.top.cells import one_line
 from dibs.top.drawing import draw, page_rows
 from dibs.top.look import Look, look, rates, recent
-from dibs.top.looker import Answer, Looker, News, Trouble
 from dibs.top.panes import rows
+from dibs.top.poller import OperationResult, Poller, PollerEvent, Trouble
 from dibs.top.steering import press
 from dibs.top.terminal import Terminal
-from dibs.top.view import PANES, State, View
+from dibs.top.view import PANES, UiState, View
 
 #: Seconds without a look after which the user is told so.
 _SILENCE = 5.0
@@ -39,17 +39,17 @@ class Live:
         self._terminal = terminal
         self._interval = interval
         self._location = one_line(broker.location)
-        self._state = State()
+        self._state = UiState()
         self._looks: list[Look] = []
         self._trouble = ""
         self._heard = time.monotonic()
-        self._looker = Looker(broker, names, interval, terminal.wake)
+        self._poller = Poller(broker, names, interval, terminal.wake)
 
     def run(self) -> None:
         """Show it until the user quits."""
         try:
             while not self._state.is_quitting:
-                for news in self._looker.take():
+                for news in self._poller.take():
                     self._hear(news)
                 view, size = self._view(), self._terminal.size
                 self._terminal.paint(draw(view, *size), size)
@@ -60,16 +60,16 @@ class Live:
         except EOFError:
             pass  # nobody is there to be shown anything
         finally:
-            self._looker.close()
+            self._poller.close()
 
-    def _hear(self, news: News) -> None:
+    def _hear(self, news: PollerEvent) -> None:
         match news:
             case Look():
                 self._looks = recent([*self._looks, news])
                 self._trouble = ""
             case Trouble(text):
                 self._trouble = one_line(text)
-            case Answer(text):
+            case OperationResult(text):
                 self._state = replace(self._state, said=text)
             case Exception():
                 raise news
@@ -91,7 +91,9 @@ class Live:
 
     def _press(self, key: str, height: int) -> None:
         view = self._view()
-        self._state, deed = press(self._state, key, {pane: rows(pane, view) for pane in PANES}, page_rows(height))
-        if deed is not None:
-            self._state = replace(self._state, said=f"{deed.verb} {deed.name} …")
-            self._looker.do(deed)
+        self._state, operation = press(
+            self._state, key, {pane: rows(pane, view) for pane in PANES}, page_rows(height)
+        )
+        if operation is not None:
+            self._state = replace(self._state, said=f"{operation.verb} {operation.name} …")
+            self._poller.do(operation)

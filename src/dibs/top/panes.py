@@ -7,11 +7,12 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
+from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.top import wording
-from dibs.top.cells import Line, Span, fit, left, one_line, right, width_of
+from dibs.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
 from dibs.top.look import Failed, Rates
-from dibs.top.view import Deed, Pane, View
+from dibs.top.view import Operation, Pane, View
 
 #: Columns of a bar of progress.
 _BAR = 10
@@ -30,14 +31,14 @@ class Row(msgspec.Struct, frozen=True):
 
     #: The same from look to look, and in no other row of its pane.
     key: str
-    line: Line
+    line: StyledLine
     #: All about it, for the line below the panes.
     detail: str
     #: What can be done to it.
-    deed: Deed | None = None
+    operation: Operation | None = None
 
 
-class Body(msgspec.Struct, frozen=True):
+class PaneContent(msgspec.Struct, frozen=True):
     """A pane's rows and what stands above them."""
 
     name: str
@@ -51,7 +52,7 @@ class Body(msgspec.Struct, frozen=True):
     empty: str
 
 
-def body(pane: Pane, view: View, width: int) -> Body:
+def body(pane: Pane, view: View, width: int) -> PaneContent:
     """Return what a pane has to show."""
     match pane:
         case "queues":
@@ -86,14 +87,14 @@ def _names(worker: Snapshot) -> str:
     return one_line(", ".join(worker.queues))
 
 
-def _queues(view: View, width: int) -> Body:
+def _queues(view: View, width: int) -> PaneContent:
     found = view.look.queues if view.look else ()
     workers = view.look.workers if view.look else ()
     room = max(_breadth(view, width) - _QUEUE_NUMBERS, 8)
     heads = "".join(right(name, 8) for name in ("ready", "running", "delayed")) + right("dead", 6)
     heads += right("done", 8) + right("change", 9) + right("consumers", 10)
     made = [_queue(info, workers, view.rates, room) for info in found]
-    return Body("QUEUES", room, heads, made, len(found), "no queues")
+    return PaneContent("QUEUES", room, heads, made, len(found), "no queues")
 
 
 def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int) -> Row:
@@ -110,8 +111,8 @@ def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int
         (right(wording.change(rates.changes.get(info.name)), 9), "dim"),
         (right(wording.number(info.consumers), 10), "bad" if info.ready and not info.consumers else ""),
     )
-    deed = Deed("resume" if info.is_paused else "pause", info.name, name=name)
-    return Row(info.name, line, f"queue {name}{_why(info, workers)}", deed)
+    operation = Operation("resume" if info.is_paused else "pause", info.name, name=name)
+    return Row(info.name, line, f"queue {name}{_why(info, workers)}", operation)
 
 
 def _why(info: QueueInfo, workers: Sequence[Snapshot]) -> str:
@@ -127,12 +128,7 @@ def _why(info: QueueInfo, workers: Sequence[Snapshot]) -> str:
     return " · jobs wait for a slot: all of its workers are busy" * is_full
 
 
-def busy(worker: Snapshot) -> int:
-    """Return how many of a worker's slots are taken: what it holds ahead waits for one."""
-    return min(sum(executor.held for executor in worker.executors), worker.slots)
-
-
-def _workers(view: View, width: int) -> Body:
+def _workers(view: View, width: int) -> PaneContent:
     found = view.look.workers if view.look else ()
     slots = max([_SLOTS, *(len(f" {worker.slots}/{worker.slots}") for worker in found)])
     room = max(_breadth(view, width) - _WORKER_NUMBERS - (slots - _SLOTS), 20)
@@ -145,7 +141,7 @@ def _workers(view: View, width: int) -> Body:
         # The right to start is given oldest first: what is beyond the slots is held ahead, about to run.
         begun = sorted(jobs, key=lambda job: job.since)[: worker.slots]
         made += [_running(job, worker, view.now, width) for job in begun]
-    return Body(
+    return PaneContent(
         "WORKERS",
         room,
         heads,
@@ -175,7 +171,7 @@ def _worker(worker: Snapshot, view: View, room: int, slots: int) -> Row:
     return Row(f"worker {worker.worker}", line, " · ".join(says))
 
 
-def _filled(spans: Iterable[Span], room: int) -> Line:
+def _filled(spans: Iterable[Span], room: int) -> StyledLine:
     """Return a line in exactly so many columns."""
     line = fit(spans, room)
     return (*line, (" " * (room - sum(width_of(text) for text, _ in line)), ""))
@@ -198,16 +194,16 @@ def _running(job: Running, worker: Snapshot, now: int, width: int) -> Row:
         line.append((f"{bar} " if bar else "", "good"))
         line.append((f"{wording.far(job.progress)} {one_line(job.progress.note)}", ""))
     says = [f"job {one_line(job.id)}", task, f"queue {where}", f"in {one_line(worker.worker)}"]
-    deed = Deed("cancel", job.id, name=f"{task} {one_line(job.id)}")
-    return Row(f"job {job.id}", fit(line, width), " · ".join(says), deed)
+    operation = Operation("cancel", job.id, name=f"{task} {one_line(job.id)}")
+    return Row(f"job {job.id}", fit(line, width), " · ".join(says), operation)
 
 
-def _failures(view: View, width: int) -> Body:
+def _failures(view: View, width: int) -> PaneContent:
     found = view.look.failures if view.look else ()
     names = 26 if width < _WIDE else 40
     made = [_failure(info, names, width, view.now) for info in found]
     heads = left("task", names) + " error"
-    return Body(
+    return PaneContent(
         "FAILURES", 17, heads, made, len(found), _none("failures", is_known=view.look is None or view.look.has_ledger)
     )
 
@@ -225,5 +221,5 @@ def _failure(info: Failed, names: int, width: int, now: int) -> Row:
         width,
     )
     says = [f"job {one_line(info.id)}", f"queue {one_line(info.queue)}", f"attempt {info.attempt}", info.gist]
-    deed = Deed("replay", info.id, queue=info.queue, name=f"{task} {one_line(info.id)}")
-    return Row(info.id, line, " · ".join(says), deed if is_dead else None)
+    operation = Operation("replay", info.id, queue=info.queue, name=f"{task} {one_line(info.id)}")
+    return Row(info.id, line, " · ".join(says), operation if is_dead else None)

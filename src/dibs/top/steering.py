@@ -1,4 +1,4 @@
-"""What a key does: a state and a key make the next state, and perhaps a deed. Pure."""
+"""What a key does: a state and a key make the next state, and perhaps an operation. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from dibs.top.panes import Row
-from dibs.top.view import PANES, Cursor, Deed, Pane, State
+from dibs.top.view import PANES, Cursor, Operation, Pane, UiState
 
 #: By how many rows a key moves the cursor; pages are counted by the caller.
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1}
@@ -18,7 +18,9 @@ _VERBS: dict[str, tuple[Pane, str]] = {
 }
 
 
-def press(state: State, key: str, rows: Mapping[Pane, Sequence[Row]], page: int) -> tuple[State, Deed | None]:
+def press(
+    state: UiState, key: str, rows: Mapping[Pane, Sequence[Row]], page: int
+) -> tuple[UiState, Operation | None]:
     """Return what the user is at after a key, and what is to be done now.
 
     Args:
@@ -28,8 +30,8 @@ def press(state: State, key: str, rows: Mapping[Pane, Sequence[Row]], page: int)
         page: how many rows a page is.
     """
     if state.question is not None:
-        deed = state.question if key == "y" else None
-        return replace(state, question=None, said="" if deed else "nothing changed"), deed
+        operation = state.question if key == "y" else None
+        return replace(state, question=None, said="" if operation else "nothing changed"), operation
     if state.is_help:
         return replace(state, is_help=False), None
     state = replace(state, said="")
@@ -49,26 +51,26 @@ def press(state: State, key: str, rows: Mapping[Pane, Sequence[Row]], page: int)
             return _move(state, key, rows[state.pane], page), None
 
 
-def _ask(state: State, key: str, rows: Mapping[Pane, Sequence[Row]]) -> State:
+def _ask(state: UiState, key: str, rows: Mapping[Pane, Sequence[Row]]) -> UiState:
     """Ask whether to do it to the row that is chosen, where that can be."""
     pane, hint = _VERBS[key]
     row = chosen(state, rows[pane]) if state.pane == pane else None
-    if row is None or row.deed is None:
+    if row is None or row.operation is None:
         return replace(state, said=hint)
     # The row that was asked about stays chosen, whatever comes above it.
-    return replace(_choose(state, rows[pane], _place(state, rows[pane])), question=row.deed)
+    return replace(_choose(state, rows[pane], _place(state, rows[pane])), question=row.operation)
 
 
-def chosen(state: State, rows: Sequence[Row]) -> Row | None:
+def chosen(state: UiState, rows: Sequence[Row]) -> Row | None:
     """Return the row of the pane in use that is chosen."""
     return rows[_place(state, rows)] if rows else None
 
 
-def _place(state: State, rows: Sequence[Row]) -> int:
+def _place(state: UiState, rows: Sequence[Row]) -> int:
     return state.cursor(state.pane).place([row.key for row in rows])
 
 
-def _move(state: State, key: str, rows: Sequence[Row], page: int) -> State:
+def _move(state: UiState, key: str, rows: Sequence[Row], page: int) -> UiState:
     if not rows:
         return state
     place, last = _place(state, rows), len(rows) - 1
@@ -78,5 +80,5 @@ def _move(state: State, key: str, rows: Sequence[Row], page: int) -> State:
     return _choose(state, rows, max(0, min(place + steps[key], last)))
 
 
-def _choose(state: State, rows: Sequence[Row], place: int) -> State:
+def _choose(state: UiState, rows: Sequence[Row], place: int) -> UiState:
     return replace(state, cursors={**state.cursors, state.pane: Cursor(rows[place].key, place)})

@@ -14,7 +14,7 @@ from types import FrameType, TracebackType
 from typing import Any, TextIO
 
 from dibs.top import keys
-from dibs.top.cells import Line, plain, width_of
+from dibs.top.cells import StyledLine, plain, width_of
 
 #: By style, its SGR codes: what it looks like, and its colour, which NO_COLOR leaves out.
 STYLES: dict[str, tuple[str, str]] = {
@@ -77,7 +77,7 @@ class Terminal:
         columns, rows = os.get_terminal_size(self._out.fileno())
         return columns or 80, rows or 24  # a serial line does not say
 
-    def paint(self, lines: Sequence[Line], size: tuple[int, int]) -> None:
+    def paint(self, lines: Sequence[StyledLine], size: tuple[int, int]) -> None:
         """Show these lines: what is the same as before is not sent."""
         # A full line is not followed by "erase the rest": the cursor still stands on its last sign.
         rendered = [self._render(line) + "\x1b[K" * (width_of(plain(line)) < size[0]) for line in lines]
@@ -131,7 +131,7 @@ class Terminal:
             self._enter()
         self.wake()
 
-    def _render(self, line: Line) -> str:
+    def _render(self, line: StyledLine) -> str:
         if line and not plain(line):
             return ""
         return "".join(self._styled(text, style) for text, style in line)

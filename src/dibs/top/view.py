@@ -14,7 +14,7 @@ Pane = Literal["queues", "workers", "failures"]
 PANES: tuple[Pane, ...] = ("queues", "workers", "failures")
 
 
-class Deed(msgspec.Struct, frozen=True):
+class Operation(msgspec.Struct, frozen=True):
     """Something that the user wants done to the broker."""
 
     verb: Literal["pause", "resume", "cancel", "replay"]
@@ -39,15 +39,15 @@ class Cursor(msgspec.Struct, frozen=True):
         return max(0, min(self.index, len(keys) - 1))
 
 
-class State(msgspec.Struct, frozen=True):
+class UiState(msgspec.Struct, frozen=True):
     """What the user is at."""
 
     pane: Pane = "queues"
     cursors: Mapping[Pane, Cursor] = {}
     #: To be confirmed.
-    question: Deed | None = None
+    question: Operation | None = None
     is_help: bool = False
-    #: What came of the last deed.
+    #: What came of the last operation.
     said: str = ""
     is_quitting: bool = False
 
@@ -66,6 +66,6 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     #: None: there has been no answer yet.
     look: Look | None
     rates: Rates = Rates()
-    state: State = State()
+    state: UiState = UiState()
     #: Why the broker can't be asked; "": it can.
     trouble: str = ""

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from dibs.dashboard.page import Page
+from dibs.dashboard.page import PageSpec
 from dibs.dashboard.pages import dead, job, jobs, overview, queues, workers
 
 #: By path below the dashboard's root.
-PAGES: Mapping[str, Page] = MappingProxyType(
+PAGES: Mapping[str, PageSpec] = MappingProxyType(
     {page.path: page for page in (overview.PAGE, queues.PAGE, jobs.PAGE, job.PAGE, dead.PAGE, workers.PAGE)}
 )

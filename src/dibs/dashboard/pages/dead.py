@@ -6,9 +6,9 @@ They are listed from the ledger: to walk through them in the broker would take t
 from __future__ import annotations
 
 from dibs.dashboard.filters import resolve
-from dibs.dashboard.page import Page, Query, Shown
+from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages.jobs import AGES, Age
-from dibs.dashboard.source import Source
+from dibs.dashboard.source import DataSource
 from dibs.ledger.life import JobSelection
 from dibs.model.message import now_ms
 from dibs.outcome import Reason
@@ -26,7 +26,7 @@ class DeadQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     after: str | None = None
 
 
-def look(source: Source, query: DeadQuery) -> Shown:
+def look(source: DataSource, query: DeadQuery) -> Shown:
     """Return a page of dead letters."""
     board = source.board()
     now = now_ms()
@@ -51,4 +51,4 @@ def look(source: Source, query: DeadQuery) -> Shown:
     }
 
 
-PAGE = Page("/dead", "Dead letters", "Dead", "dead.html", DeadQuery, look)
+PAGE = PageSpec("/dead", "Dead letters", "Dead", "dead.html", DeadQuery, look)

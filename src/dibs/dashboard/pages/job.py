@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 from dibs.dashboard.lifeline import draw
-from dibs.dashboard.page import Page, Query, Shown
-from dibs.dashboard.source import Source
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty, whole
 from dibs.ledger.life import JobInfo
 from dibs.model.message import now_ms
@@ -19,7 +19,7 @@ class JobQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
     id: str
 
 
-def look(source: Source, query: JobQuery) -> Shown:
+def look(source: DataSource, query: JobQuery) -> Shown:
     """Return one job; `job` is None where nobody knows it."""
     board = source.board()
     job = source.job(query.id)
@@ -57,4 +57,4 @@ def _arguments(job: JobInfo, names: list[str]) -> list[tuple[str, str]] | None:
         return None
 
 
-PAGE = Page("/job", "Job", "Job", "job.html", JobQuery, look)
+PAGE = PageSpec("/job", "Job", "Job", "job.html", JobQuery, look)

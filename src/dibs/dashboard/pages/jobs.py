@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Literal
 
 from dibs.dashboard.filters import resolve
-from dibs.dashboard.page import Page, Query, Shown
-from dibs.dashboard.source import Source
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
 from dibs.ledger.life import STATUSES, JobSelection, Status
 from dibs.model.message import now_ms
 from dibs.text.spelling import nearest
@@ -30,7 +30,7 @@ class JobsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     missing: str | None = None
 
 
-def look(source: Source, query: JobsQuery) -> Shown:
+def look(source: DataSource, query: JobsQuery) -> Shown:
     """Return a page of jobs."""
     board = source.board()
     now = now_ms()
@@ -58,4 +58,4 @@ def _similar(text: str, tasks: list[str]) -> list[str]:
     return [task for task in tasks if text.lower() in task.lower()] or nearest(text, tasks)
 
 
-PAGE = Page("/jobs", "Jobs", "Jobs", "jobs.html", JobsQuery, look)
+PAGE = PageSpec("/jobs", "Jobs", "Jobs", "jobs.html", JobsQuery, look)

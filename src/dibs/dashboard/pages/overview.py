@@ -6,11 +6,11 @@ from typing import Literal
 
 from dibs.dashboard.charts import Chart, Series, bars, lines, spark
 from dibs.dashboard.hour import Hour
-from dibs.dashboard.page import Page, Query, Shown
-from dibs.dashboard.slots import busy_of_all
-from dibs.dashboard.source import Board, Source
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource, StatusBoard
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.dashboard.wording import duration, number
+from dibs.ledger.slots import busy
 from dibs.ledger.statistics import MINUTE
 
 #: How far back the timeline goes, in ms.
@@ -28,7 +28,7 @@ class OverviewQuery(Query, frozen=True, forbid_unknown_fields=True, omit_default
     span: Literal["1m", "5m", "15m", "1h"] = "5m"
 
 
-def look(source: Source, query: OverviewQuery) -> Shown:
+def look(source: DataSource, query: OverviewQuery) -> Shown:
     """Return all that the overview shows."""
     board = source.board()
     now = board.at
@@ -43,7 +43,7 @@ def look(source: Source, query: OverviewQuery) -> Shown:
         "alarm": "bad" if rate >= _BAD else "warn" if rate >= _WORRYING else "",
         "last": _last_minute(hour),
         "slots": sum(worker.slots for worker in board.workers),
-        "busy": busy_of_all(board.workers),
+        "busy": sum(map(busy, board.workers)),
         "throughput": _throughput(hour),
         "waiting": _waiting(hour),
         "depth": _depth(hour),
@@ -104,7 +104,7 @@ def _depth(hour: Hour) -> Chart:
     )
 
 
-def _rows(board: Board, hour: Hour) -> list[Shown]:
+def _rows(board: StatusBoard, hour: Hour) -> list[Shown]:
     by_queue, rows = hour.by_queue(), []
     for queue in board.queues:
         own = by_queue.get(queue.name) or Hour((), hour.starts[-1])
@@ -121,10 +121,10 @@ def _rows(board: Board, hour: Hour) -> list[Shown]:
     return rows
 
 
-def _timeline(source: Source, board: Board, query: OverviewQuery) -> Timeline:
+def _timeline(source: DataSource, board: StatusBoard, query: OverviewQuery) -> Timeline:
     span = _SPANS[query.span]
     past = source.runs(board.at - span, limit=_RUNS)
     return lay_out(past, board.workers, span=span, now=board.at)
 
 
-PAGE = Page("/", "Overview", "Overview", "overview.html", OverviewQuery, look)
+PAGE = PageSpec("/", "Overview", "Overview", "overview.html", OverviewQuery, look)

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from dibs.dashboard.page import Page, Query, Shown
-from dibs.dashboard.source import Source
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
 
 
 class QueuesQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Nothing."""
 
 
-def look(source: Source, query: QueuesQuery) -> Shown:
+def look(source: DataSource, query: QueuesQuery) -> Shown:
     """Return what each queue holds."""
     del query
     board = source.board()
     return {"board": board, "counts_held": source.broker.capabilities.counts_held}
 
 
-PAGE = Page("/queues", "Queues", "Queues", "queues.html", QueuesQuery, look)
+PAGE = PageSpec("/queues", "Queues", "Queues", "queues.html", QueuesQuery, look)

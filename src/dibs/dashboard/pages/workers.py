@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from dibs.dashboard.page import Page, Query, Shown
-from dibs.dashboard.slots import busy
-from dibs.dashboard.source import Source
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
+from dibs.ledger.slots import busy
 
 
 class WorkersQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Nothing."""
 
 
-def look(source: Source, query: WorkersQuery) -> Shown:
+def look(source: DataSource, query: WorkersQuery) -> Shown:
     """Return what each worker says of itself."""
     del query
     board = source.board()
@@ -19,4 +19,4 @@ def look(source: Source, query: WorkersQuery) -> Shown:
     return {"board": board, "now": board.at, "versions": versions, "busy": busy}
 
 
-PAGE = Page("/workers", "Workers", "Workers", "workers.html", WorkersQuery, look)
+PAGE = PageSpec("/workers", "Workers", "Workers", "workers.html", WorkersQuery, look)

@@ -18,7 +18,7 @@ from dibs.model.message import now_ms
 from dibs.model.selection import Selection
 from dibs.top.cells import one_line
 from dibs.top.look import Look, look
-from dibs.top.view import Deed
+from dibs.top.view import Operation
 
 #: Seconds between two looks at the most, while the broker can't be asked.
 _PATIENCE = 5.0
@@ -30,24 +30,24 @@ class Trouble(msgspec.Struct, frozen=True):
     text: str
 
 
-class Answer(msgspec.Struct, frozen=True):
-    """What came of a deed."""
+class OperationResult(msgspec.Struct, frozen=True):
+    """What came of an operation."""
 
     text: str
 
 
-#: What the looker has to say. An exception is a fault of ours.
-News = Look | Trouble | Answer | Exception
+#: What the poller has to say. An exception is a fault of ours.
+PollerEvent = Look | Trouble | OperationResult | Exception
 
 
-class Looker:
+class Poller:
     """Looks until it is closed.
 
     Args:
         broker: whom it asks.
         names: queues that it asks for, where the broker can't list them.
         interval: seconds from one look to the next.
-        on_news: is called in the looker's thread when there are news to `take`.
+        on_news: is called in the poller's thread when there are news to `take`.
     """
 
     def __init__(self, broker: Broker, names: Collection[str], interval: float, on_news: Callable[[], None]) -> None:
@@ -55,26 +55,26 @@ class Looker:
         self._names = names
         self._interval = interval
         self._on_news = on_news
-        self._news: queue.SimpleQueue[News] = queue.SimpleQueue()
-        self._deeds: queue.SimpleQueue[Deed | None] = queue.SimpleQueue()
+        self._news: queue.SimpleQueue[PollerEvent] = queue.SimpleQueue()
+        self._operations: queue.SimpleQueue[Operation | None] = queue.SimpleQueue()
         # A daemon: who quits does not wait for a broker that does not answer.
-        self._thread = threading.Thread(target=self._run, name="dibs-top-looker", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="dibs-top-poller", daemon=True)
         self._thread.start()
 
-    def do(self, deed: Deed) -> None:
+    def do(self, operation: Operation) -> None:
         """Have something done, as soon as the look that is under way is over."""
-        self._deeds.put(deed)
+        self._operations.put(operation)
 
-    def take(self) -> list[News]:
+    def take(self) -> list[PollerEvent]:
         """Return the news since the last call."""
-        found: list[News] = []
+        found: list[PollerEvent] = []
         while not self._news.empty():
             found.append(self._news.get())
         return found
 
     def close(self) -> None:
         """Look no more."""
-        self._deeds.put(None)
+        self._operations.put(None)
 
     def _run(self) -> None:
         pause = self._interval
@@ -101,33 +101,33 @@ class Looker:
     def _rest(self, seconds: float) -> bool:
         """Wait for the next look; at once where something was done. False: there is to be none."""
         try:
-            deed = self._deeds.get(timeout=seconds)
+            operation = self._operations.get(timeout=seconds)
         except queue.Empty:
             return True
-        if deed is None:
+        if operation is None:
             return False
         try:
-            self._say(Answer(carry_out(self._broker, deed)))
+            self._say(OperationResult(carry_out(self._broker, operation)))
         except DibsError as error:
-            self._say(Answer(f"could not {deed.verb} {deed.name}: {one_line(str(error))}"))
+            self._say(OperationResult(f"could not {operation.verb} {operation.name}: {one_line(str(error))}"))
         return True
 
-    def _say(self, news: News) -> None:
+    def _say(self, news: PollerEvent) -> None:
         self._news.put(news)
         self._on_news()
 
 
-def carry_out(broker: Broker, deed: Deed) -> str:
+def carry_out(broker: Broker, operation: Operation) -> str:
     """Do what the user wants done, and return what came of it."""
-    match deed.verb:
+    match operation.verb:
         case "pause":
-            broker.pause(deed.target)
-            return f"paused {deed.name}"
+            broker.pause(operation.target)
+            return f"paused {operation.name}"
         case "resume":
-            broker.resume(deed.target)
-            return f"resumed {deed.name}"
+            broker.resume(operation.target)
+            return f"resumed {operation.name}"
         case "cancel":
-            return f"cancel {deed.name}: {broker.cancel([deed.target])[deed.target]}"
+            return f"cancel {operation.name}: {broker.cancel([operation.target])[operation.target]}"
         case "replay":
-            count = broker.replay(deed.queue, Selection(ids=frozenset({deed.target})))
-            return f"replayed {deed.name}" if count else f"{deed.name} is no longer a dead letter"
+            count = broker.replay(operation.queue, Selection(ids=frozenset({operation.target})))
+            return f"replayed {operation.name}" if count else f"{operation.name} is no longer a dead letter"
