@@ -308,3 +308,20 @@ def test_without_the_option_nobody_listens(shell: Shell) -> None:
         own = [str(path.readlink()) for path in Path(f"/proc/{worker.pid}/fd").iterdir()]
 
     assert not [link for link in own if link.removeprefix("socket:[").removesuffix("]") in listening]
+
+
+@pytest.mark.slow
+def test_both_ages_grow_while_a_job_blocks_the_only_slot(shell, shared_world):
+    namespace = getattr(shared_world, "namespace", "")
+    (shell.directory / "tasks.py").write_text(TASKS.replace("Dibs()", f"Dibs(namespace={namespace!r})"))
+    shell.env["DIBS_URL"] = shared_world.url
+    for _ in range(4):
+        shell.ok("enqueue", "tasks:app.wait_for", '"go"')
+
+    with scraped(shell) as scraper:
+        for name in ("dibs_worker_longest_running_seconds", "dibs_queue_oldest_waiting_seconds"):
+            until(lambda name=name: (scraper.value(name, queue="slow") or 0) > 1.5)
+            until(lambda name=name: scraper.value(name, queue="default") == 0)
+        (shell.directory / "go").touch()
+
+        until(lambda: scraper.value("dibs_worker_longest_running_seconds", queue="slow") == 0)

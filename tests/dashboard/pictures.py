@@ -18,6 +18,7 @@ from dibs.dashboard.access import Access
 from dibs.dashboard.gate import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource, StatusBoard
+from dibs.dashboard.suggestions import Target
 from dibs.ledger.life import JobInfo, Progress, RunInfo
 from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
@@ -159,6 +160,7 @@ class Shop(DataSource):
             reason="failed",
             error=_ERROR,
             body=json.dumps(called).encode(),
+            tags={"order_id": "4711", "tenant": "acme"},
             runs=runs,
             log=["INFO connecting to hooks.example.com:443", "WARNING no answer yet, waiting"],
         )
@@ -239,7 +241,7 @@ def _snapshot(worker: str, host: str, pid: int, slots: int, now: int, running: l
 
 def main() -> None:
     """Make them."""
-    site = Site(Shop(), Access(), is_read_only=False, is_local=True, cookies=Cookies())
+    site = Site(Shop(), Access(), is_read_only=False, is_local=True, cookies=Cookies(), target=Target())
     pictures: tuple[tuple[str, Mode, str, int], ...] = (
         ("dashboard", "light", "/", 1010),
         ("dashboard-dark", "dark", "/", 1010),

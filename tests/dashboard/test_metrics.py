@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import closing
+
 import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from dibs import Dibs
+from dibs.model.message import now_ms
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
+from tests.waiting import job, until
 
 TOKEN = "a token that is long enough"
 
@@ -36,3 +42,17 @@ def test_a_token_is_asked_for_as_everywhere(scene: Scene, token: str, status: in
 
     assert answer.status_code == status
     assert ("dibs_queue" in answer.text) == (status == 200)
+
+
+def test_the_oldest_waiting_job_is_reported_without_any_worker(world):
+    def age():
+        text = httpx.get(f"{dashboard.url}/metrics", trust_env=False, timeout=60).text
+        found = re.search(r'dibs_queue_oldest_waiting_seconds\{queue="mail"\} (.*)', text)
+        return float(found[1]) if found else -1
+
+    with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as app, served(app) as dashboard:
+        app.broker.send([job("mail", enqueued=now_ms() - 3_600_000)])
+        until(lambda: 3590 < age() < 7200)
+
+        app.control.purge("mail")
+        until(lambda: age() == 0)

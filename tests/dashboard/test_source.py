@@ -135,7 +135,7 @@ def test_threads_are_left_to_others_while_a_ledger_is_read_first(
         for _ in range(4):
             threads.submit(source.minutes, 0)
         try:
-            threads.submit(source.pause, "default").result(20)
+            threads.submit(source.control.pause, "default").result(20)
         finally:
             is_read.set()
 

@@ -40,7 +40,7 @@ paused: mail (3 ready)
 
 
  queue default
- p pause/resume   ↑↓ select   Tab pane   ? help   q quit"""
+ p pause/resume   ↑↓ select   Tab pane   / search   ? help   q quit"""
 
 HOSTILE = "\x1b[2Jevil\n\u202etxt.exe\t世界 e\u0301"
 

@@ -49,7 +49,7 @@ no consumer: other (1 ready)
 
 
  queue fragile
- p pause/resume   ↑↓ select   Tab pane   ? help   q quit
+ p pause/resume   ↑↓ select   Tab pane   / search   ? help   q quit
 """
 
 #: A task's name has more room there.
@@ -85,7 +85,7 @@ def test_it_fits_80_by_24_and_larger_and_follows_the_window(
 
     tmux.resize(120, 40)
     tmux.wait_until(lambda screen: AT_120 in screen)
-    keys = " p pause/resume   ↑↓ select   Tab pane   ? help   q quit"
+    keys = " p pause/resume   ↑↓ select   Tab pane   / search   ? help   q quit"
     tmux.wait_until(lambda screen: screen.splitlines()[39:] == [keys])
 
     tmux.resize(40, 10)

@@ -31,7 +31,7 @@ def after(*keys: str, view: View | None = None, state: UiState | None = None) ->
         (["tab", "tab", "r"], Operation("replay", "dead-1", queue="mail", name="tasks.welcome dead-1")),
     ],
 )
-def test_a_operation_is_done_once_it_is_confirmed(keys: list[str], operation: Operation) -> None:
+def test_an_operation_is_done_once_it_is_confirmed(keys: list[str], operation: Operation) -> None:
     asked, done_before = after(*keys)
     state, done = after("y", state=asked)
 

@@ -9,6 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.snapshot import ExecutorInfo, Snapshot
+from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
@@ -155,3 +156,24 @@ def test_workers_of_a_fleet_are_told_apart() -> None:
     assert samples["dibs_executor_memory_bytes executor=0 worker=host:1"] == 500
     assert samples["dibs_worker_start_time_seconds worker=host:1"] == 1.5
     assert "dibs_slots" in read(of_workers(shots[:1], is_own=True))
+
+
+def test_no_job_has_waited_longer_than_its_queue_has_been_non_empty():
+    ages = QueueAges(started=10_000)
+
+    def measure(ready, now, **since):
+        queue = QueueInfo(name="mail", ready=ready, running=None, delayed=None, dead=0, consumers=0)
+        return ages.measure([queue], since, now)["mail"]
+
+    assert (measure(1, 20_000, mail=1_000), measure(1, 20_000)) == (19, 10)
+    assert measure(0, 30_000, mail=1_000) == 0
+    assert (measure(1, 35_000, mail=1_000), measure(1, 35_000, mail=33_000), measure(1, 35_000)) == (5, 2, 5)
+    assert measure(1, 35_000, mail=99_000) == 0
+
+
+def test_the_latest_finished_job_tells_how_far_a_queue_has_advanced():
+    tally, done = Tally(["shop.add"]), Done(run=Run(20_000, 21_000))
+
+    tally.count([(make(enqueued=12_000), done), (make(None), done), (make(queue="foreign", enqueued=None), done)])
+
+    assert tally.last_ready_since() == {"mail": 12_000}

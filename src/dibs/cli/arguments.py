@@ -17,7 +17,6 @@ from dibs.text.escaping import trimmed, visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.brokers.contract import Broker
     from dibs.ledger.snapshot import Snapshot
 
 #: The exit code when the user was asked and said no.
@@ -39,6 +38,17 @@ def add_broker(parser: argparse.ArgumentParser) -> None:
 def add_json(parser: argparse.ArgumentParser) -> None:
     """Add `--json`, which every command that shows something has."""
     parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def add_terms(parser: argparse.ArgumentParser) -> None:
+    """Add the search by tags."""
+    parser.add_argument(
+        "terms",
+        nargs="*",
+        default=[],
+        metavar="TAG=VALUE",
+        help="only jobs with this tag; 'TAG=PREFIX*' matches a prefix",
+    )
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
@@ -80,13 +90,6 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
     finally:
         logging.getLogger("dibs.producer").removeHandler(warnings)
         app.close()
-
-
-@contextmanager
-def open_broker(options: argparse.Namespace) -> Iterator[Broker]:
-    """Yield the broker that is meant, with the app's queues declared where an app is named."""
-    with open_app(options) as app:
-        yield app.broker
 
 
 def require_shared(url: str) -> None:
@@ -138,7 +141,7 @@ def find_workers(app: Dibs) -> list[Snapshot] | None:
     from dibs.errors import BrokerBusy, LedgerUnavailable  # noqa: PLC0415
 
     try:
-        return app.broker.ledger.workers()
+        return app.control.workers()
     except (BrokerBusy, LedgerUnavailable):
         return None
 

@@ -53,7 +53,9 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser.add_argument("--user", metavar="NAME", help="user name for the login; requires a password")
     parser.add_argument("--password", type=Path, metavar="FILE", help="file with the password, at least 8 characters")
     parser.add_argument("--read-only", action="store_true", help="disable all actions")
-    parser.add_argument("--hide-arguments", action="store_true", help="hide the arguments and results of jobs")
+    parser.add_argument(
+        "--hide-arguments", action="store_true", help="hide the arguments, tags, headers and results of jobs"
+    )
     add_broker(parser)
     parser.set_defaults(run=run)
 

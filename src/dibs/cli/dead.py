@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import datetime as dt
 import shutil
 import sys
 import time
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, TypeVar, get_args
@@ -16,6 +17,7 @@ from dibs.cli.arguments import (
     DECLINED,
     add_broker,
     add_json,
+    add_terms,
     add_yes,
     at_least_one,
     confirm,
@@ -28,12 +30,15 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown
 from dibs.cli.shown import read_span
-from dibs.errors import LedgerUnavailable, UnknownQueue, UsageError
+from dibs.client.search import DeadFilters, select_dead
+from dibs.client.terms import is_term, parse_terms
+from dibs.errors import AccessRefused, LedgerUnavailable, UnknownQueue, UsageError
+from dibs.model.names import check_queue_name
+from dibs.outcome import DeadLetter, Reason
 from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.model.selection import Selection
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
 _TABLE_REST, _LEAST_ERROR = 25, 20
@@ -64,7 +69,8 @@ List the dead letters of a queue, oldest first. If there are more, the command
 for the next page is printed.
 
 Without a queue, count the dead letters of all queues by task, reason and
-exception type, and show the newest error of each group.
+exception type, and show the newest error of each group. A search by tag lists
+the matching dead letters of all queues instead.
 
 A dead letter from another program may have no time of death. It then matches
 neither --older nor --newer.
@@ -83,7 +89,8 @@ JSON output:
   worker                  host:pid of the last worker, or null
   attempts, crashes       a run that crashed does not count as an attempt
   priority, content_type  as the sender set them
-  headers, properties     as the sender set them
+  tags, headers           empty for a private job
+  properties              the message's other AMQP properties
   error                   the error with its traceback
   body, body_base64       the message as text or, if it is binary, in base64
 """
@@ -95,6 +102,9 @@ _SELECTING = """\
 Select the dead letters by id, by filters, by both, or with --all. Jobs that
 die while the command waits for your confirmation are not affected. If an id is
 not found, the others are still processed and the exit code is 2.
+
+A word like order_id=4711 or 'order_id=47*' is a filter on a tag, unless a dead
+letter has exactly that id. Private jobs cannot be selected by their tags.
 """
 
 
@@ -111,7 +121,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         description=_LIST,
         epilog=_LIST_EPILOG,
     )
-    listing.add_argument("queue", nargs="?", type=read_queue, metavar="QUEUE", help="the queue to list")
+    listing.add_argument("queue", nargs="?", type=_read_queue_or_term, metavar="QUEUE", help="the queue to list")
+    add_terms(listing)
     _add_filters(listing)
     listing.add_argument("--limit", type=at_least_one, metavar="N", help="list at most N (default: 50)")
     listing.add_argument("--after", metavar="ID", help="continue after this dead letter")
@@ -121,7 +132,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     show = verbs.add_parser(
         "show",
         help="show one dead letter",
-        description="Show one dead letter with its error and body. Times are in your time zone.",
+        description="Show one dead letter with its error and body, even if the job is private.\n"
+        "Times are in your time zone.",
         epilog=_SHOW_EPILOG,
     )
     show.add_argument("id", metavar="ID", help="the job id")
@@ -134,7 +146,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         ("drop", "delete dead letters permanently", "Delete dead letters permanently.\n"),
     ):
         verb = verbs.add_parser(name, help=summary, description=f"{description}\n{_SELECTING}")
-        verb.add_argument("ids", nargs="*", metavar="ID", help="job ids")
+        verb.add_argument("ids", nargs="*", metavar="ID|TAG=VALUE", help="job ids, or filters on tags")
         _add_queue(verb)
         _add_filters(verb)
         verb.add_argument("--all", action="store_true", help="every dead letter of the queue, or of all queues")
@@ -143,6 +155,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
     for verb in verbs.choices.values():
         add_broker(verb)
+
+
+def _read_queue_or_term(word: str) -> str:
+    return word if is_term(word) else read_queue(word)
 
 
 def _add_queue(parser: argparse.ArgumentParser) -> None:
@@ -158,20 +174,6 @@ def _add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--newer", type=read_span, metavar="AGE", help="only jobs that died within the last AGE")
 
 
-def _selection(options: argparse.Namespace) -> Selection:
-    from dibs.model.message import now_ms  # noqa: PLC0415
-    from dibs.model.selection import Selection  # noqa: PLC0415
-
-    now, ids = now_ms(), getattr(options, "ids", None)
-    return Selection(
-        ids=frozenset(ids) if ids else None,
-        task=options.task,
-        reason=options.reason,
-        died_before=None if options.older is None else now - int(options.older * 1000),
-        died_since=None if options.newer is None else now - int(options.newer * 1000),
-    )
-
-
 @contextmanager
 def _open(options: argparse.Namespace) -> Generator[Dibs]:
     """Open the app, and suggest the nearest queue if the named one does not exist."""
@@ -181,17 +183,32 @@ def _open(options: argparse.Namespace) -> Generator[Dibs]:
             yield app
 
 
-def _resolve(app: Dibs, options: argparse.Namespace, queues: list[str], selection: Selection) -> Selection:
-    """Expand a short task name, and warn about a task or reason that is unknown."""
-    import msgspec  # noqa: PLC0415
+def _filters(app: Dibs, options: argparse.Namespace, queues: list[str], terms: list[str]) -> DeadFilters:
+    """Return the filters other than the queue. Expand a short task name, and warn about unknown names."""
+    filters, now = DeadFilters(), dt.datetime.now(dt.UTC)
+    if terms:
+        filters["tags"] = parse_terms(terms)
+    if options.older is not None:
+        filters["older"] = now - dt.timedelta(seconds=options.older)
+    if options.newer is not None:
+        filters["newer"] = now - dt.timedelta(seconds=options.newer)
+    tasks, reasons = _known_names(app, options, queues)
+    if options.reason:
+        warn_if_unknown("reason", options.reason, reasons)
+    if options.reason is not None:
+        filters["reason"] = options.reason
+    if options.task is not None:
+        filters["task"] = resolve_task(options.task, tasks)
+    return filters
 
-    from dibs.outcome import Reason  # noqa: PLC0415
 
+def _known_names(app: Dibs, options: argparse.Namespace, queues: list[str]) -> tuple[set[str], set[str]]:
+    """Collect tasks and reasons until those in `options` are among them."""
     tasks, reasons = set(app.tasks), set(get_args(Reason))
 
     def are_known() -> bool:
-        return (selection.task is None or selection.task in tasks) and (
-            selection.reason is None or selection.reason in reasons
+        return (options.task is None or options.task in tasks) and (
+            options.reason is None or options.reason in reasons
         )
 
     for queue in queues:
@@ -200,22 +217,18 @@ def _resolve(app: Dibs, options: argparse.Namespace, queues: list[str], selectio
                 if cause[0] is not None:
                     tasks.add(cause[0])
                 reasons.add(cause[1])
-    if selection.reason:
-        warn_if_unknown("reason", selection.reason, reasons)
-    if selection.task is None:
-        return selection
-    if selection.task not in tasks:  # it may be the full name of a task that has no dead letters
+    if options.task is not None and options.task not in tasks:  # it may be a task without dead letters
         with suppress(LedgerUnavailable):
             tasks |= app.broker.ledger.tasks()
-    return msgspec.structs.replace(selection, task=resolve_task(selection.task, tasks))
+    return tasks, reasons
 
 
-def _suggest_list(options: argparse.Namespace, **more: object) -> str:
+def _suggest_list(options: argparse.Namespace, *terms: str, **more: object) -> str:
     """Return the command that lists dead letters on the same broker."""
     from dibs.text.commands import command  # noqa: PLC0415
 
     queue = [] if options.queue is None else [options.queue]
-    return command("dead list", *queue, **more, app=options.app, url=options.url)
+    return command("dead list", *queue, *terms, **more, app=options.app, url=options.url)
 
 
 def _queues(app: Dibs, options: argparse.Namespace) -> list[str]:
@@ -226,7 +239,7 @@ def _queues(app: Dibs, options: argparse.Namespace) -> list[str]:
     """
     if options.queue is not None:
         return [options.queue]
-    return [info.name for info in app.broker.queues(find_queues(app))]
+    return [info.name for info in app.control.queues(*find_queues(app), workers=())]
 
 
 def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
@@ -238,77 +251,102 @@ def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
 
 
 def list_dead(options: argparse.Namespace) -> int:
-    """Print dead letters as they come, or the summary of all queues."""
-    if options.queue is None:
-        return _summarize(options)
+    """Print dead letters, or the summary of all queues."""
+    if options.queue is None and options.limit is not None:
+        raise UsageError("--limit and --after need a queue. Name one.")
     with _open(options) as app:
-        selection = _resolve(app, options, [options.queue], _selection(options))
-        with closing(app.broker.each_dead(options.queue, selection, after=options.after)) as found:
-            page = islice(found, options.limit or 50)
-            if options.json:
-                print_json_list(letters.as_json(letter) for letter in page)
-                return 0
-            now, last = time.time(), None
-            for last in page:
-                print(letters.as_entry(last, now))
-            if last is None:
-                print(f"no dead letters in {visible(options.queue)}")
-            elif next(found, None) is not None:
-                print(
-                    f"There are more. Next page: {_next_page(options, selection, last.message.id)}", file=sys.stderr
-                )
+        _separate_queue(app, options)
+        if options.queue is None and options.after is not None:
+            raise UsageError("--after needs a queue. Name one.")
+        queues = _queues(app, options)
+        filters, limit = _filters(app, options, queues, options.terms), options.limit or 50
+        if options.queue is not None:  # streamed, because the list may not fit in memory
+            with closing(app.broker.each_dead(options.queue, select_dead((), filters), after=options.after)) as found:
+                _print_page(options, found, limit, filters)
+        elif options.terms:
+            _print_page(options, iter(app.control.dead(limit=limit + 1, **filters)), limit, filters)
+        else:
+            _summarize(app, options, queues, filters)
     return 0
 
 
-def _next_page(options: argparse.Namespace, selection: Selection, after: str) -> str:
+def _separate_queue(app: Dibs, options: argparse.Namespace) -> None:
+    """Sort the words into `queue` and `terms`. An existing queue may have "=" in its name."""
+    first = options.queue
+    if first is not None and is_term(first) and not _is_queue(app, first):
+        options.terms = [first, *options.terms]
+        options.queue = next((word for word in options.terms if "=" not in word and "://" not in word), None)
+        if options.queue is not None:
+            options.terms.remove(options.queue)
+
+
+def _is_queue(app: Dibs, name: str) -> bool:
+    try:
+        return any(info.name == name for info in app.control.queues(check_queue_name(name), workers=()))
+    except (UsageError, AccessRefused):  # no queue of this user can have that name
+        return False
+
+
+def _print_page(options: argparse.Namespace, found: Iterator[DeadLetter], limit: int, filters: DeadFilters) -> None:
+    page = islice(found, limit)
+    if options.json:
+        print_json_list(letters.as_json(letter) for letter in page)
+        return
+    now, last = time.time(), None
+    for last in page:
+        print(letters.as_entry(last, now))
+    if last is None:
+        print("no matching dead letters" if options.terms else f"no dead letters in {visible(options.queue)}")
+    elif next(found, None) is not None:
+        print(f"There are more. {_next_page(options, filters, last.id)}", file=sys.stderr)
+
+
+def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) -> str:
+    if options.queue is None:
+        return "Raise --limit, or name a queue to list them page by page."
     older, newer = (None if age is None else f"{age:.15g}s" for age in (options.older, options.newer))
-    return _suggest_list(
+    return "Next page: " + _suggest_list(
         options,
+        *options.terms,
         after=after,
-        task=selection.task,
-        reason=selection.reason,
+        task=filters.get("task"),
+        reason=options.reason,
         older=older,
         newer=newer,
         limit=options.limit,
     )
 
 
-def _summarize(options: argparse.Namespace) -> int:
-    if options.limit is not None or options.after is not None:
-        raise UsageError("--limit and --after need a queue. Name one.")
-    rows = []
-    with open_app(options) as app:
-        queues = _queues(app, options)
-        selection = _resolve(app, options, queues, _selection(options))
-        for queue in queues:
-            rows += letters.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
+def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filters: DeadFilters) -> None:
+    rows, selection = [], select_dead((), filters)
+    for queue in queues:
+        rows += letters.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
     if options.json:
         print_json([letters.dated(row) for row in rows])
-        return 0
+        return
     now = time.time()
     names = [max(len(str(row[name])) for row in rows) for name in ("queue", "task", "reason")] if rows else []
     room = shutil.get_terminal_size().columns - sum(names) - _TABLE_REST
     print_table([letters.as_row(row, now, max(room, _LEAST_ERROR)) for row in rows], "no dead letters")
-    return 0
 
 
 def show_dead(options: argparse.Namespace) -> int:
     """Print one dead letter with its error and its message as it came."""
-    from dibs.model.selection import Selection  # noqa: PLC0415
-
     with _open(options) as app:
-        wanted = Selection(ids=frozenset({options.id}))
         queues = _queues(app, options)
-        for queue in queues:
-            with closing(_if_there(options, app.broker.each_dead(queue, wanted))) as found:
-                letter = next(found, None)
-            if letter is not None:
-                if options.json:
-                    print_json(letters.as_json(letter))
-                else:
-                    print(letters.as_page(letter))
-                return 0
-    raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
+        letter = _find_any(app, options, [options.id])
+    if letter is None:
+        raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
+    if options.json:
+        print_json(letters.as_json(letter))
+    else:
+        print(letters.as_page(letter))
+    return 0
+
+
+def _find_any(app: Dibs, options: argparse.Namespace, ids: list[str]) -> DeadLetter | None:
+    filters = DeadFilters() if options.queue is None else DeadFilters(queue=options.queue)
+    return next(iter(app.control.dead(ids, limit=1, **filters)), None)
 
 
 def replay(options: argparse.Namespace) -> int:
@@ -322,20 +360,19 @@ def drop(options: argparse.Namespace) -> int:
 
 
 def _change(options: argparse.Namespace, verb: str) -> int:
-    """Look which letters are meant, ask, and do it to those that were seen: others may die while somebody thinks."""
-    import msgspec  # noqa: PLC0415
-
-    from dibs.model.selection import EVERY  # noqa: PLC0415
-
-    if options.all == (_selection(options) != EVERY):
+    """Find the dead letters, ask, and change only those: more jobs may die before the user answers."""
+    has_filter = any(value is not None for value in (options.task, options.reason, options.older, options.newer))
+    if options.all == bool(options.ids or has_filter):
         raise UsageError(
-            "Select dead letters by id or filter (--task, --reason, --older, --newer), or with --all"
+            "Select dead letters by id or filter (TAG=VALUE, --task, --reason, --older, --newer), or with --all"
             + (", but not both." if options.all else ".")
         )
     with _open(options) as app:
-        act = app.broker.replay if verb == "replay" else app.broker.drop
+        act = app.control.replay if verb == "replay" else app.control.drop
         queues = _queues(app, options)
-        selection = _resolve(app, options, queues, _selection(options))
+        ids, terms = _separate_ids(app, options)
+        filters = _filters(app, options, queues, terms)
+        selection = select_dead(ids, filters)
         found = {
             queue: frozenset(
                 letter.message.id for letter in _if_there(options, app.broker.each_dead(queue, selection))
@@ -343,11 +380,11 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             for queue in queues
         }
         missing = (selection.ids or frozenset()).difference(*found.values())
-        counts = {queue: len(ids) for queue, ids in found.items() if ids}
-        if counts and not (verb == "replay" and options.ids) and not confirm(options, _question(app, verb, counts)):
+        counts = {queue: len(each) for queue, each in found.items() if each}
+        if counts and not (verb == "replay" and ids) and not confirm(options, _question(app, verb, counts)):
             return DECLINED
         # With the filters again: on RabbitMQ several letters may have one id.
-        done = sum(act(queue, msgspec.structs.replace(selection, ids=found[queue])) for queue in counts)
+        done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)
     if done or not missing:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}")
     if missing:
@@ -356,6 +393,17 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             f"Not found among the dead letters of {_listed(queues)}: {names}. See {_suggest_list(options)}"
         )
     return 0
+
+
+def _separate_ids(app: Dibs, options: argparse.Namespace) -> tuple[list[str], list[str]]:
+    """Sort the words into ids and terms. An existing dead letter may have "=" in its id."""
+    terms = [word for word in options.ids if is_term(word)]
+    if not terms or _find_any(app, options, terms) is not None:
+        return options.ids, []
+    for name, pattern in parse_terms(terms).items():
+        if not pattern:  # most likely an unset shell variable
+            raise UsageError(f"{name}= is neither a dead letter's id nor a tag with a value. Nothing was changed.")
+    return [word for word in options.ids if not is_term(word)], terms
 
 
 def _question(app: Dibs, verb: str, counts: dict[str, int]) -> str:

@@ -10,9 +10,9 @@ from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
 
 _DESCRIPTION = """\
-Show one job: its runs, last error, progress, log, result and arguments. Times
-are in your time zone. The arguments, result and errors of a private job are
-not shown.
+Show one job: its tags, headers, runs, last error, progress, log, result and
+arguments. Times are in your time zone. The tags, headers, arguments, result
+and errors of a private job are not shown.
 
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
 lasted a second or two. A run is "interrupted" if it outlasted --grace or was
@@ -22,6 +22,7 @@ _EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
   runs               finished runs, oldest first: attempt, started, ended,
                      worker, outcome and error of each
+  headers            the job's headers
   log                the last 100 log lines
   result             the return value, or null
   note               why the result or the body was not kept

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import datetime as dt
 import json
 import shutil
 import sys
@@ -10,35 +11,53 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli import lives
-from dibs.cli.arguments import add_broker, add_json, at_least_one, find_workers, open_app, print_json, print_table
+from dibs.cli.arguments import (
+    add_broker,
+    add_json,
+    add_terms,
+    at_least_one,
+    find_workers,
+    open_app,
+    print_json,
+    print_table,
+)
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import resolve_task, warn_if_unknown
 from dibs.cli.shown import cut, read_span
+from dibs.client.search import JobFilters
+from dibs.client.terms import parse_terms
 from dibs.errors import UsageError
-from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page
+from dibs.ledger.life import STATUSES, JobInfo, Page
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.ledger.ledger import Ledger
 
-_PAGE = 500
+#: Seconds after which a search stops, and offers to continue.
+_TIMEOUT = 2.0
+#: At a terminal, the column "tags" is cut to this width.
+_NARROW_TAGS = 32
 #: The column "details" is left out if it would be narrower than this.
 _LEAST_DETAILS = 16
 #: Seconds between two looks with `--follow`, and how far each looks back: clocks differ.
 _INTERVAL, _OVERLAP = 1.0, 5.0
-#: So many pages are read per look; where more happens than anybody can read, the rest is left out.
-_FOLLOWED_PAGES = 4
+#: The most jobs and seconds per check with `--follow`.
+_FOLLOW_LIMIT, _FOLLOW_TIMEOUT = 2000, 0.25
 
 _DESCRIPTION = """\
 List the jobs that match all filters, newest first. If there are more, the
 command for the next page is printed.
+
+TAG=VALUE matches exactly that value. A final * matches any ending, and a final
+\\* is a literal asterisk. Private jobs cannot be found by their tags.
 
 "last" is the time of the job's last change. "took" is the duration of its
 current or last run. "details" is its progress or its last error.
 """
 _EPILOG = """\
 examples:
+  dibs jobs order_id=4711
+  dibs jobs 'order_id=47*' tenant=acme
   dibs jobs --state dead --since 2h
   dibs jobs --task resize --follow
 
@@ -50,6 +69,7 @@ JSON output (with --follow, one job per line instead):
 fields of a job (times are in UTC, or null):
   id, queue, task         "task" is null for a plain message
   status                  one of the values of --state
+  tags                    an object of names and texts
   priority, private       the job's options
   attempt                 the number of the current, next or last run
   crashes                 how often the job crashed its executor
@@ -65,6 +85,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = commands.add_parser(
         "jobs", help="list and search jobs, newest first", description=_DESCRIPTION, epilog=_EPILOG
     )
+    add_terms(parser)
     parser.add_argument(
         "--state", action="append", choices=STATUSES, dest="states", metavar="STATE",
         help=f"only this state: {', '.join(STATUSES)}; repeatable",
@@ -91,13 +112,17 @@ def run(options: argparse.Namespace) -> int:
     """Print the list, and what happens afterwards if asked."""
     if options.follow and options.cursor is not None:
         raise UsageError("--follow and --after cannot be combined. Use one of them.")
+    tags = parse_terms(options.terms)
     with open_app(options) as app:
-        ledger = app.broker.ledger
-        with catching_up(ledger):
+        with catching_up(app.broker.ledger):
             _check_filters(app, options)
-            page = _find(ledger, options)
+            since = None if options.since is None else dt.timedelta(seconds=options.since)
+            filters = JobFilters(
+                status=options.states, queue=options.queue, task=options.task, tags=tags, since=since
+            )
+            page = app.jobs(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)
         if options.follow:
-            _follow(ledger, page, options)
+            _follow(app, page, filters | {"since": _OVERLAP}, options)
         else:
             _print(page, options)
     return 0
@@ -109,36 +134,9 @@ def _check_filters(app: Dibs, options: argparse.Namespace) -> None:
     if queue is not None and queue not in (queues := app.queue_names | ledger.queues()):
         warn_if_unknown("queue", queue, queues.union(*(worker.queues for worker in find_workers(app) or ())))
     # Listing the tasks reads every job, so the cheap ways to recognise a name come first.
-    if task is not None and task not in app.tasks and not ledger.jobs(JobSelection(task=task), limit=1).jobs:
+    if task is not None and task not in app.tasks and not app.jobs(task=task, limit=1, timeout=0).jobs:
         served = (worker.tasks or () for worker in find_workers(app) or ())
         options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
-
-
-def _selection(options: argparse.Namespace, since: int | None = None) -> JobSelection:
-    from dibs.model.message import now_ms  # noqa: PLC0415
-
-    if since is None and options.since is not None:
-        since = now_ms() - int(options.since * 1000)
-    return JobSelection(
-        statuses=frozenset(options.states) if options.states else None,
-        queue=options.queue,
-        task=options.task,
-        since=since,
-    )
-
-
-def _find(ledger: Ledger, options: argparse.Namespace) -> Page:
-    """Return as many as are asked for, however many pages that takes."""
-    import msgspec  # noqa: PLC0415
-
-    selection, after = _selection(options), options.cursor
-    found: list[JobInfo] = []
-    while True:
-        page = ledger.jobs(selection, limit=min(_PAGE, options.limit - len(found)), after=after)
-        found += page.jobs
-        after = page.next
-        if after is None or page.is_cut or options.follow or len(found) >= options.limit:
-            return msgspec.structs.replace(page, jobs=found)
 
 
 def _print(page: Page, options: argparse.Namespace) -> None:
@@ -149,12 +147,16 @@ def _print(page: Page, options: argparse.Namespace) -> None:
         return
     now = time.time()
     rows = [lives.as_row(info, now) for info in page.jobs]
+    if not any(info.tags for info in page.jobs):
+        for row in rows:
+            del row["tags"]
     shown = _fit(rows, shutil.get_terminal_size().columns) if sys.stdout.isatty() else rows
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
         why = "The search timed out, so there may be more" if page.is_cut else "There are more"
         next_page = command(
             "jobs",
+            *options.terms,
             state=options.states,
             queue=options.queue,
             task=options.task,
@@ -169,22 +171,21 @@ def _print(page: Page, options: argparse.Namespace) -> None:
 
 def _fit(rows: list[dict[str, Any]], width: int) -> list[dict[str, Any]]:
     """Leave out of a table what a terminal has no room for; the ids never: they are there to be copied."""
+    rows = [row | {"tags": cut(row["tags"], _NARROW_TAGS)} if "tags" in row else row for row in rows]
     widths = {name: max(len(name), *(len(str(row[name])) for row in rows)) + 2 for name in (rows[0] if rows else ())}
     room = width + 2 - sum(widths.values()) + widths.get("details", 0)
     if room - 2 >= _LEAST_DETAILS:
         return [row | {"details": cut(row["details"], room - 2)} for row in rows]
     left_out = {"details"}
-    for name in ("took", "attempt"):
+    for name in ("took", "attempt", "tags"):
         if room < 0:
             left_out.add(name)
-            room += widths[name]
+            room += widths.get(name, 0)
     return [{name: value for name, value in row.items() if name not in left_out} for row in rows]
 
 
-def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
-    """Print a line for each step of each job, until somebody has seen enough."""
-    from dibs.model.message import now_ms  # noqa: PLC0415
-
+def _follow(app: Dibs, page: Page, filters: JobFilters, options: argparse.Namespace) -> None:
+    """Print a line for each change of each job, until interrupted."""
     seen: dict[str, tuple[str, int]] = {}
     for info in reversed(page.jobs):
         seen[info.id] = (info.status, info.attempt)
@@ -192,7 +193,7 @@ def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
     is_whole = True
     while True:
         time.sleep(_INTERVAL)
-        found, is_cut = _recent(ledger, _selection(options, now_ms() - int(_OVERLAP * 1000)))
+        found, is_cut = _recent(app, filters)
         if is_cut and is_whole:
             is_whole = False
             print(
@@ -204,29 +205,19 @@ def _follow(ledger: Ledger, page: Page, options: argparse.Namespace) -> None:
             if seen.get(info.id) != (info.status, info.attempt):
                 _print_step(info, is_json=options.json)
         seen |= {info.id: (info.status, info.attempt) for info in found}
-        for forgotten in list(seen)[: -_PAGE * _FOLLOWED_PAGES * 4]:
+        for forgotten in list(seen)[: -_FOLLOW_LIMIT * 4]:
             del seen[forgotten]
 
 
-def _recent(ledger: Ledger, selection: JobSelection) -> tuple[list[JobInfo], bool]:
-    """Return what is meant, newest first, and whether looking took too long.
-
-    Then those that run are looked for by themselves: the oldest of a deep queue, which workers take, come last else.
-    """
-    import msgspec  # noqa: PLC0415
-
-    found: dict[str, JobInfo] = {}
-    after, is_cut = None, False
-    for _ in range(_FOLLOWED_PAGES):
-        page = ledger.jobs(selection, limit=_PAGE, after=after)
-        found |= {info.id: info for info in page.jobs}
-        after, is_cut = page.next, is_cut or page.is_cut
-        if after is None:
-            break
-    if is_cut and "running" in (selection.statuses or STATUSES):
-        running = msgspec.structs.replace(selection, statuses=frozenset({"running"}))
-        found |= {info.id: info for info in ledger.jobs(running, limit=_PAGE).jobs}
-    return list(found.values()), is_cut
+def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
+    """Return the matching jobs, newest first, and whether the search timed out."""
+    page = app.jobs(limit=_FOLLOW_LIMIT, timeout=_FOLLOW_TIMEOUT, **filters)
+    found = {info.id: info for info in page.jobs}
+    if page.is_cut and "running" in (filters.get("status") or STATUSES):
+        # Workers take the oldest jobs of a deep queue, which the search above did not reach.
+        running: JobFilters = {**filters, "status": "running"}
+        found |= {info.id: info for info in app.jobs(limit=_FOLLOW_LIMIT, timeout=0, **running).jobs}
+    return list(found.values()), page.is_cut
 
 
 def _print_step(info: JobInfo, *, is_json: bool) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, count, iso, pretty, text_of
+from dibs.client.terms import format_tags
+from dibs.model.headers import TAGS
 from dibs.model.raised import gist, raised_in
 from dibs.text.escaping import visible
 
@@ -26,7 +28,7 @@ _NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
 
 
 def as_json(letter: DeadLetter) -> dict[str, Any]:
-    """Return all of a letter under the names that `docs/reference/cli.md` fixes. Times are in UTC."""
+    """Return all of a letter under the names that `dibs dead show --help` documents. Times are in UTC."""
     message = letter.message
     text = text_of(message.body)
     return {
@@ -41,7 +43,10 @@ def as_json(letter: DeadLetter) -> dict[str, Any]:
         "enqueued": iso(message.enqueued, dt.UTC),
         "priority": message.priority,
         "content_type": message.content_type,
-        "headers": message.headers,
+        "tags": letter.tags,
+        "headers": {}
+        if message.is_private
+        else {name: value for name, value in message.headers.items() if name != TAGS},
         "properties": message.properties,
         "error": letter.error,
         "body": text,
@@ -53,7 +58,7 @@ def as_entry(letter: DeadLetter, now: float) -> str:
     """Return a letter in the two lines that a list has of it, cut to the width of the terminal."""
     message = letter.message
     crashes = f", {count(message.crashes, 'crash', 'crashes')}" if message.crashes else ""
-    head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}"
+    head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}  {format_tags(letter.tags)}".rstrip()
     tail = (
         f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter.error)}"
     )
@@ -67,6 +72,8 @@ def as_page(letter: DeadLetter) -> str:
     values = as_json(letter)
     values |= {"died": iso(letter.died, None), "enqueued": iso(letter.message.enqueued, None)}
     lines = [f"{name + ':':14}{'-' if values[name] in {None, ''} else values[name]}" for name in _HEAD]
+    if letter.tags:
+        lines.append(f"{'tags:':14}{format_tags(letter.tags)}")
     for name in ("headers", "properties"):
         lines += [f"{name}:"] * bool(values[name])
         lines += [f"  {key}: {value!r}" for key, value in values[name].items()]

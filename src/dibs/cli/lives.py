@@ -7,6 +7,7 @@ import datetime as dt
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, clock, count, cut, iso, pretty, span, text_of
+from dibs.client.terms import format_tags
 from dibs.model.raised import gist
 from dibs.text.escaping import amount, visible
 
@@ -19,7 +20,7 @@ _MOST_DETAILS, _LEAST_DETAILS = 200, 16
 
 
 def as_json(info: JobInfo) -> dict[str, Any]:
-    """Return what a list has of a job, under the names that `docs/reference/cli.md` fixes. Times are in UTC."""
+    """Return what a list has of a job, under the names that `dibs jobs --help` documents. Times are in UTC."""
     progress = info.progress
     return {
         "id": info.id,
@@ -39,6 +40,7 @@ def as_json(info: JobInfo) -> dict[str, Any]:
         "error": info.error,
         "progress": progress and {"done": progress.done, "total": progress.total, "note": progress.note},
         "private": info.is_private,
+        "tags": info.tags,
     }
 
 
@@ -59,6 +61,7 @@ def as_whole_json(info: JobInfo) -> dict[str, Any]:
             }
             for run in info.runs
         ],
+        "headers": info.headers,
         "log": info.log,
         "result": None if info.result is None else msgspec.json.decode(info.result),
         "note": info.note,
@@ -75,6 +78,7 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
         "status": info.status,
         "queue": info.queue,
         "task": info.task,
+        "tags": cut(format_tags(info.tags), _MOST_DETAILS) or "-",
         "attempt": info.attempt,
         "last": age(_last(info), now),
         "took": _took(info, now),
@@ -88,7 +92,7 @@ def as_step(info: JobInfo, width: int) -> str:
     when = "-" if last is None else clock(last).partition(" ")[2]
     head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
-    tail = "  ".join(part for part in (took, _details(info)) if part not in {"", "-"})
+    tail = "  ".join(part for part in (format_tags(info.tags), took, _details(info)) if part not in {"", "-"})
     # Never a cut id: it is there to be copied.
     return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
@@ -99,6 +103,7 @@ def as_page(info: JobInfo, now: float) -> str:
         "id": info.id,
         "task": info.task,
         "queue": info.queue,
+        "tags": format_tags(info.tags),
         "status": info.status if info.reason is None else f"{info.status}: {info.reason}",
         "priority": info.priority,
         "attempt": f"{info.attempt}" + (f", {count(info.crashes, 'crash', 'crashes')}" if info.crashes else ""),
@@ -116,6 +121,8 @@ def as_page(info: JobInfo, now: float) -> str:
     lines = [
         f"{name + ':':12}{'-' if value is None else value}" for name, value in head.items() if value or name in always
     ]
+    if info.headers:
+        lines += ["", "headers:", *(f"  {name}: {value!r}" for name, value in info.headers.items())]
     if info.runs:
         lines += ["", "runs:", *(line for run in info.runs for line in _run(run))]
     if info.error:

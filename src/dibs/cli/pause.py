@@ -33,13 +33,13 @@ def run(options: argparse.Namespace) -> int:
         check_queue_name(name)
     with open_app(options) as app:
         names = list(dict.fromkeys(options.queues))
-        known = {info.name: info.is_paused for info in app.broker.queues(app.queue_names | set(names))}
+        known = {info.name: info.is_paused for info in app.control.queues(*names, workers=())}
         for name in names:
             warn_if_unknown("queue", name, known)
             if options.is_pause:
-                app.broker.pause(name)
+                app.control.pause(name)
                 tell(f"paused {name}" + " (there is no such queue yet)" * (name not in known))
             else:
-                app.broker.resume(name)
+                app.control.resume(name)
                 tell(f"resumed {name}" if known.get(name) else f"{name} was not paused")
     return 0

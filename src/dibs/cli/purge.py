@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_broker, read_queue
+from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
 from dibs.cli.filters import suggesting_queues
 
 _DESCRIPTION = """\
@@ -27,8 +27,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Ask, purge, and say how many."""
-    with open_broker(options) as broker, suggesting_queues(broker, [options.queue]):
-        if not confirm(options, f"Delete every {options.state} message of {options.queue} at {broker.location}?"):
+    with open_app(options) as app, suggesting_queues(app.broker, [options.queue]):
+        if not confirm(options, f"Delete every {options.state} message of {options.queue} at {app.broker.location}?"):
             return DECLINED
-        print(f"purged {broker.purge(options.queue, state=options.state)}")
+        print(f"purged {app.control.purge(options.queue, state=options.state)}")
     return 0

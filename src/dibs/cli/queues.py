@@ -13,7 +13,6 @@ from dibs.cli.arguments import (
     add_broker,
     add_json,
     find_queues,
-    find_workers,
     open_app,
     print_json,
     read_interval,
@@ -66,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
     """Print the table, once or again and again."""
     with open_app(options) as app:
         names = find_queues(app, options.names)
-        found = _look(app, names)
+        found = app.control.queues(*names)
         _report_missing(app, {info.name for info in found}, options)
         if options.watch is not None:
             _watch(app, names, options)
@@ -76,12 +75,6 @@ def run(options: argparse.Namespace) -> int:
     else:
         print(*_lines(location, found), sep="\n")
     return 0
-
-
-def _look(app: Dibs, names: Collection[str]) -> list[QueueInfo]:
-    from dibs.brokers.contract import attended  # noqa: PLC0415
-
-    return attended(app.broker.queues(names), find_workers(app) or ())
 
 
 def _report_missing(app: Dibs, shown: set[str], options: argparse.Namespace) -> None:
@@ -96,7 +89,7 @@ def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> No
     is_terminal = sys.stdout.isatty()
     is_first = True
     while True:
-        found = _look(app, names)
+        found = app.control.queues(*names)
         if options.json:
             print(json.dumps(_builtins(found), ensure_ascii=False), flush=True)
         elif is_terminal:

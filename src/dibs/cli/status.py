@@ -68,12 +68,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
-    from dibs.brokers.contract import attended  # noqa: PLC0415
-
     workers = find_workers(app)
     wanted = set(names) or set(app.queue_names)
     require_queues(app, wanted)
-    found = {info.name: info for info in attended(app.broker.queues(wanted), workers or ())}
+    found = {info.name: info for info in app.control.queues(*wanted, workers=workers or ())}
     for name in names:
         if name not in found and name not in app.queue_names:
             hint = did_you_mean(name, set(found).union(*(worker.queues for worker in workers or ())) - {name})

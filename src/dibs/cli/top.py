@@ -6,7 +6,8 @@ import argparse
 import shutil
 import sys
 
-from dibs.cli.arguments import add_broker, open_app, read_interval
+from dibs.cli.arguments import add_broker, add_terms, open_app, read_interval
+from dibs.client.terms import parse_terms
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 1.0
@@ -18,6 +19,8 @@ Watch queues, workers, running jobs and the latest failures live. You can pause
 a queue, cancel a job and replay a dead letter. Press ? for the keys and q to
 quit.
 
+During a search by tag, the 50 newest matching jobs replace the failures.
+
 In a pipe, or if TERM is "dumb" or not set, the command measures for 1.5
 seconds, prints one snapshot and exits. NO_COLOR turns colours off.
 """
@@ -28,6 +31,7 @@ keys:
   p              pause or resume the selected queue
   c              cancel the selected job
   r              replay the selected dead letter
+  /              search jobs by tag; Esc ends the search
   y              confirm; any other key declines
 
 columns (rates cover about six seconds; a dash means unknown):
@@ -48,6 +52,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = commands.add_parser(
         "top", help="watch queues, workers and failures live", description=_DESCRIPTION, epilog=_EPILOG
     )
+    add_terms(parser)
     parser.add_argument(
         "--interval", type=read_interval, default=_INTERVAL, metavar="SECONDS",
         help=f"refresh interval (default: {_INTERVAL:g})",
@@ -63,12 +68,13 @@ def run(options: argparse.Namespace) -> int:
     from dibs.top.live import Live, peek  # noqa: PLC0415
     from dibs.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415
 
+    tags = parse_terms(options.terms)
     with open_app(options) as app:
         if can_be_drawn_on():
             with Terminal(sys.stdout) as terminal:
-                Live(app.broker, app.queue_names, options.interval, terminal).run()
+                Live(app, tags, options.interval, terminal).run()
         else:
-            view = peek(app.broker, app.queue_names)
+            view = peek(app, tags)
             width = shutil.get_terminal_size((_WIDTH, 24)).columns
             print(*map(plain, snapshot(view, width)), sep="\n")
     return 0

@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
     import msgspec  # noqa: PLC0415
 
     with open_app(options) as app:
-        workers = app.broker.ledger.workers()
+        workers = app.control.workers()
         location = app.broker.location
     if options.json:
         print_json(msgspec.to_builtins(workers))

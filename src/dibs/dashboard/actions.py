@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
-import msgspec
-
+from dibs.client.search import DeadFilters
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
-from dibs.model.selection import Selection
 
 #: Of a number in a form, at the most: times in ms have 13.
 _DIGITS = 15
+_FILTER_WORDS = {"task": "of task", "tags": "with tags", "reason": "with reason", "since": "that died in the last"}
 
 
 class Form(NamedTuple):
@@ -33,6 +33,10 @@ class Form(NamedTuple):
         if not values[0]:
             raise BadQuery(f"The form field {name!r} is missing.")
         return values[0]
+
+    def optional(self, name: str) -> str:
+        """Return a field, or "" if it is missing."""
+        return (self.fields.get(name) or [""])[0]
 
     def letters(self) -> dict[str, frozenset[str]]:
         """Return the letters that were ticked, by queue."""
@@ -53,21 +57,6 @@ class Form(NamedTuple):
         if not value.isdecimal() or len(value) > _DIGITS:
             raise BadQuery(f"The form field {name!r} is not a number: {value!r:.40}.")
         return int(value)
-
-    def filtered(self, now: int) -> Selection:
-        """Return those letters that the page's filters meant at that time.
-
-        Raises:
-            BadQuery: one of them is none.
-        """
-        age = (self.fields.get("since") or [""])[0]
-        if age and age not in AGES:  # else it would mean all of them
-            raise BadQuery(f"The form has an invalid age: {age!r:.40}.")
-        return Selection(
-            task=(self.fields.get("task") or [""])[0] or None,
-            reason=(self.fields.get("reason") or [""])[0] or None,
-            died_since=now - AGES[age] if age else None,
-        )
 
 
 class Question(NamedTuple):
@@ -94,12 +83,12 @@ class Action(NamedTuple):
 
 
 def _pause(source: DataSource, form: Form) -> int:
-    source.pause(form.one("queue"))
+    source.control.pause(form.one("queue"))
     return 1
 
 
 def _resume(source: DataSource, form: Form) -> int:
-    source.resume(form.one("queue"))
+    source.control.resume(form.one("queue"))
     return 1
 
 
@@ -118,25 +107,25 @@ def _replay(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
-    return sum(source.replay(queue, Selection(ids=ids)) for queue, ids in letters.items())
+    return sum(source.control.replay(ids, queue=queue) for queue, ids in letters.items())
 
 
 def _drop(source: DataSource, form: Form) -> int:
     letters = form.letters()
     if not letters:
         raise BadQuery("No dead letter is selected. Select at least one and try again.")
-    return sum(source.drop(queue, Selection(ids=ids)) for queue, ids in letters.items())
+    return sum(source.control.drop(ids, queue=queue) for queue, ids in letters.items())
 
 
 def _replay_all(source: DataSource, form: Form) -> int:
-    return sum(source.replay(queue, selection) for queue, selection in _asked_about(source, form).items())
+    return sum(source.control.replay(ids, **filters) for ids, filters in _asked_about(source, form))
 
 
 def _drop_all(source: DataSource, form: Form) -> int:
-    return sum(source.drop(queue, selection) for queue, selection in _asked_about(source, form).items())
+    return sum(source.control.drop(ids, **filters) for ids, filters in _asked_about(source, form))
 
 
-def _asked_about(source: DataSource, form: Form) -> dict[str, Selection]:
+def _asked_about(source: DataSource, form: Form) -> list[tuple[frozenset[str], DeadFilters]]:
     """Return the letters that the question was about, by queue: others may have died while somebody thought.
 
     By their ids and the filters: on RabbitMQ several letters may have one id.
@@ -148,20 +137,38 @@ def _asked_about(source: DataSource, form: Form) -> dict[str, Selection]:
     found = _fitting(source, form, asked)
     if sum(map(len, found.values())) > count:
         raise BadQuery("Nothing was done: more dead letters match now than you confirmed. Reload the list.")
-    selection = form.filtered(asked)
-    return {queue: msgspec.structs.replace(selection, ids=ids) for queue, ids in found.items()}
+    filters = _filters(source, form, asked)
+    return [(ids, filters | {"queue": queue}) for queue, ids in found.items()]
+
+
+def _filters(source: DataSource, form: Form, now: int) -> DeadFilters:
+    """Return the page's filters, except the queue. An invalid one is an error, because it must not select all."""
+    filters = DeadFilters()
+    if task := form.optional("task"):
+        filters["task"] = task
+    if reason := form.optional("reason"):
+        filters["reason"] = reason
+    if "tags" in form.fields:
+        filters["tags"] = source.parse_tags(form.optional("tags"))
+        if not filters["tags"]:
+            raise BadQuery("The tag filter is empty. Nothing was changed.")
+    if age := form.optional("since"):
+        if age not in AGES:
+            raise BadQuery(f"The form has an invalid age: {age!r:.40}.")
+        filters["newer"] = dt.datetime.fromtimestamp(min(now, now_ms()) / 1000 - AGES[age], dt.UTC)
+    return filters
 
 
 def _fitting(source: DataSource, form: Form, asked: int) -> dict[str, frozenset[str]]:
     """Return the letters that fit the page's filters and were dead at that time, by queue."""
-    selection = form.filtered(asked)
-    found = {queue: source.dead_before(queue, selection, asked) for queue in _queues(source, form)}
+    filters = _filters(source, form, asked)
+    found = {queue: source.dead_before(queue, filters, asked) for queue in _queues(source, form)}
     return {queue: ids for queue, ids in found.items() if ids}
 
 
 def _queues(source: DataSource, form: Form) -> list[str]:
     """Return the queue that is meant, or all that have dead letters."""
-    named = (form.fields.get("queue") or [""])[0]
+    named = form.optional("queue")
     return [named] if named else [queue.name for queue in source.board().queues if queue.dead]
 
 
@@ -180,14 +187,9 @@ def _all_fitting(verb: str) -> Callable[[DataSource, Form], Question]:
     def ask(source: DataSource, form: Form) -> Question:
         asked = now_ms()
         count = sum(map(len, _fitting(source, form, asked).values()))
-        selection, queue = form.filtered(asked), (form.fields.get("queue") or [""])[0]
+        queue = form.optional("queue")
         parts = [f"of queue {queue}" if queue else "of all queues"]
-        if selection.task:
-            parts.append(f"of task {selection.task}")
-        if selection.reason:
-            parts.append(f"with reason {selection.reason}")
-        if selection.died_since:
-            parts.append(f"that died in the last {(form.fields.get('since') or [''])[0]}")
+        parts += [f"{words} {form.optional(name)}" for name, words in _FILTER_WORDS.items() if form.optional(name)]
         return Question(f"{verb} {_letters(count)} {', '.join(parts)}?", {"asked": asked, "count": count})
 
     return ask

@@ -35,7 +35,7 @@ def dashboard(
         user, password: a login, instead of the token. The password needs at least 8 characters.
         is_guarded: the surrounding application authenticates users, so the dashboard needs no login.
         read_only: disable all actions.
-        hide_arguments: hide the arguments and results of jobs.
+        hide_arguments: hide the arguments, tags, headers and results of jobs, and disable the search by tag.
 
     Raises:
         BadOption: no authentication is configured, or a secret is too short.

@@ -17,6 +17,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response, Stream
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
+from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, Form, Question, said
 from dibs.dashboard.gate import Cookies, Gate
@@ -27,8 +28,10 @@ from dibs.dashboard.suggestions import Target
 from dibs.dashboard.view import PageView, Renderer
 from dibs.dashboard.watch import Broadcaster, stream
 from dibs.errors import BrokerError, DibsError
+from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
+from dibs.model.message import now_ms
 from dibs.text.spelling import full_task_name
 
 #: A form has so many bytes at the most: some hundred letters that were ticked.
@@ -36,6 +39,8 @@ _FORM_BYTES = 256 * 1024
 _FORM_FIELDS = 2000
 #: Seconds that a page waits for the broker; then it says so, and goes on by itself.
 _PATIENCE = 8.0
+#: Seconds that a scrape waits for the ledger.
+_LEDGER_PATIENCE = 3.0
 #: Threads that ask the broker: one is the poller's, so a slow action leaves some for pages.
 _THREADS = 4
 #: From so many addresses somebody may try to log in at a time.
@@ -62,6 +67,7 @@ class Site:
         self._access = access
         self._is_read_only = is_read_only
         self._cookies = cookies
+        self._ages = QueueAges(now_ms())
         self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
         #: From where somebody tries to log in at this moment.
@@ -114,13 +120,15 @@ class Site:
         return StreamingResponse(stream(self.watch, view), media_type="text/event-stream", headers=headers)
 
     async def _find(self, request: Request) -> Response:
-        """Lead to the job with an id, or to those of a task."""
+        """Redirect to the job with this id, or to the jobs with these tags or of this task."""
         wanted = read_name(request.query_params.get("id", ""))
         root = _root(request)
         if not wanted or not wanted.isprintable():
             return RedirectResponse(f"{root}/jobs", 303)
         if job := await self._in_thread(lambda: self._source.job(wanted)):
             return RedirectResponse(f"{root}/job?{urlencode({'id': job.id})}", 303)
+        if is_term(wanted):
+            return RedirectResponse(f"{root}/jobs?{urlencode({'tags': wanted})}", 303)
         tasks = await self._in_thread(self._source.all_tasks)
         name = full_task_name(wanted, tasks)
         fitting = [name] if name in tasks else [task for task in tasks if wanted.strip().lower() in task.lower()]
@@ -134,7 +142,13 @@ class Site:
             board = await asyncio.wait_for(self._in_thread(self._source.board), _PATIENCE)
         except TimeoutError:
             raise HTTPException(503, self._source.why_late(_PATIENCE)) from None
-        text = render([*of_queues(board.queues), *of_workers(board.workers)])
+        try:
+            since = await asyncio.wait_for(self._in_thread(lambda: self._source.ready_since(board)), _LEDGER_PATIENCE)
+        except (TimeoutError, BrokerError):  # the ages are then estimated, and the other metrics do not suffer
+            since = {}
+        text = render(
+            [*of_queues(board.queues, self._ages.measure(board.queues, since, board.at)), *of_workers(board.workers)]
+        )
         return Response(text, media_type=CONTENT_TYPE)
 
     # Writing
@@ -201,7 +215,7 @@ class Site:
 
     async def _log_in(self, request: Request) -> Response:
         form = await self._read_form(request)
-        user, secret = ((form.fields.get(name) or [""])[0] for name in ("user", "secret"))
+        user, secret = (form.optional(name) for name in ("user", "secret"))
         guest = request.client.host if request.client else ""
         if guest in self._guests or len(self._guests) >= _GUESTS:
             raise HTTPException(429, "Too many login attempts. Try again in a second.")

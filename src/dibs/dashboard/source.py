@@ -10,20 +10,22 @@ import time
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Unpack
 
 import msgspec
 
-from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo, attended
-from dibs.errors import BrokerBusy, BrokerError, LedgerUnavailable
+from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo
+from dibs.client.search import DeadFilters, JobFilters, select_dead
+from dibs.client.terms import parse_search
+from dibs.control import Control
+from dibs.errors import BadOption, BrokerBusy, BrokerError, LedgerUnavailable
 from dibs.functions.function import signature_of
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.life import JobInfo, JobSelection, Page
+from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.slots import running
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.model.message import now_ms
-from dibs.model.selection import Selection
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -94,12 +96,22 @@ class DataSource:
         return self._app.broker
 
     @property
+    def control(self) -> Control:
+        """The app's `control`."""
+        return self._app.control
+
+    @property
     def ledger(self) -> Ledger:
-        """The broker's ledger, brought up to now when it is first asked for: on RabbitMQ that may take minutes.
+        """The broker's ledger, after `_catch_up`."""
+        self._catch_up()
+        return self.broker.ledger
+
+    def _catch_up(self) -> None:
+        """Read the ledger to its end, once. On RabbitMQ that can take minutes.
 
         Raises:
-            LedgerUnavailable: it keeps none.
-            BrokerBusy: another call is bringing it up to now.
+            LedgerUnavailable: the broker keeps no ledger.
+            BrokerBusy: another thread is reading it.
         """
         ledger = self._app.broker.ledger
         if not self._is_caught_up:
@@ -110,7 +122,6 @@ class DataSource:
                 finally:
                     ledger.on_progress = None
                 self._is_caught_up = True
-        return ledger
 
     def why_late(self, seconds: float) -> str:
         """Return why there has been no answer for so many seconds."""
@@ -139,6 +150,11 @@ class DataSource:
     def forget(self) -> None:
         """Have the next `board` ask anew: something was changed. Waits for nobody."""
         self._last = []
+
+    def ready_since(self, board: StatusBoard) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready, as far as the ledger knows."""
+        names = [queue.name for queue in board.queues if queue.ready]
+        return self.ledger.ready_since(names) if names and not board.no_ledger else {}
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what the ledger recorded by minute and queue, with the depths that were seen from here."""
@@ -178,55 +194,50 @@ class DataSource:
         found = signature_of(known.function).parameters.values() if known else ()
         return [one.name for one in found if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
 
-    def jobs(self, selection: JobSelection, *, limit: int, after: str | None) -> Page:
-        """Return a page of jobs."""
+    def parse_tags(self, search: str | None) -> dict[str, str]:
+        """Return the patterns of a search by tag, or raise `BadOption`."""
+        if search and self.hides_arguments:  # searching by prefix would reveal an argument letter by letter
+            raise BadOption("This dashboard hides arguments, so it cannot search by tag.")
+        return parse_search(search or "")
+
+    def jobs(self, *, limit: int, after: str | None, **filters: Unpack[JobFilters]) -> Page:
+        """Return a page of `app.jobs`, without hidden fields."""
         if self.board().no_ledger:
             return Page([], None)
-        return self.ledger.jobs(selection, limit=limit, after=after)
+        self._catch_up()
+        page = self._app.jobs(limit=limit, after=after, timeout=0, **filters)
+        return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return one job, without what is to be hidden."""
         found = None if self.board().no_ledger else self.ledger.job(id)
         if found is None and id != id.strip():
             return self.job(id.strip())
-        if found is None or not self.hides_arguments:
-            return found
-        return msgspec.structs.replace(found, body=None, result=None)
+        return None if found is None else self._redact(found)
 
-    def pause(self, queue: str) -> None:
-        """Pause a queue."""
-        self.broker.pause(queue)
-
-    def resume(self, queue: str) -> None:
-        """Resume a queue."""
-        self.broker.resume(queue)
+    def _redact(self, job: JobInfo) -> JobInfo:
+        if not self.hides_arguments:
+            return job
+        return msgspec.structs.replace(job, body=None, result=None, tags={}, headers={})
 
     def purge(self, queue: str) -> int:
         """Delete what is ready in a queue, and what is delayed where the broker can."""
-        count = self.broker.purge(queue, state="ready")
+        count = self.control.purge(queue, state="ready")
         if self.broker.capabilities.counts_held:
-            count += self.broker.purge(queue, state="delayed")
+            count += self.control.purge(queue, state="delayed")
         return count
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""
         return self.broker.cancel(ids)
 
-    def dead_before(self, queue: str, selection: Selection, time: int) -> frozenset[str]:
-        """Return the ids of the dead letters that are meant and had died before that time, in ms since 1970.
+    def dead_before(self, queue: str, filters: DeadFilters, time: int) -> frozenset[str]:
+        """Return the ids of the matching dead letters that died before `time` (ms since 1970) or have no time.
 
-        With those that don't say when they died, which `Selection.died_before` leaves out.
+        Unlike `control.dead`, this does not hold all their bodies in memory.
         """
-        with closing(self.broker.each_dead(queue, selection)) as letters:
+        with closing(self.broker.each_dead(queue, select_dead((), filters))) as letters:
             return frozenset(each.message.id for each in letters if each.died is None or each.died < time)
-
-    def replay(self, queue: str, selection: Selection) -> int:
-        """Put dead letters back into their queue."""
-        return self.broker.replay(queue, selection)
-
-    def drop(self, queue: str, selection: Selection) -> int:
-        """Delete dead letters for good."""
-        return self.broker.drop(queue, selection)
 
     @contextmanager
     def _alone(self, lock: threading.Lock) -> Iterator[None]:
@@ -252,11 +263,10 @@ class DataSource:
     def _look(self) -> StatusBoard:
         began, last = time.monotonic(), self._last
         broker = self._app.broker
-        workers, no_ledger, no_workers = _workers(broker)
-        names = self._app.queue_names.union(*(worker.queues for worker in workers))
+        workers, no_ledger, no_workers = _workers(self.control)
         if not (self._app.queue_names or broker.capabilities.lists_queues or no_ledger):
-            names |= self.ledger.queues()
-        queues = broker.queues(names)
+            self._catch_up()  # the names of the queues come from the ledger
+        queues = self.control.queues(workers=workers)
         now = now_ms()
         depths = {queue.name: queue.ready + (queue.delayed or 0) for queue in queues}
         start = now - now % MINUTE
@@ -266,7 +276,7 @@ class DataSource:
         board = StatusBoard(
             at=now,
             location=broker.location,
-            queues=attended(queues, workers),
+            queues=queues,
             workers=workers,
             no_ledger=no_ledger,
             no_workers=no_workers,
@@ -278,10 +288,10 @@ class DataSource:
         return board
 
 
-def _workers(broker: Broker) -> tuple[list[Snapshot], str | None, str | None]:
+def _workers(control: Control) -> tuple[list[Snapshot], str | None, str | None]:
     """Return who is at work; why the ledger can't be asked, and why the workers can't, where that is so."""
     try:
-        return broker.ledger.workers(), None, None
+        return control.workers(), None, None
     except LedgerUnavailable as error:
         return [], str(error), str(error)
     except BrokerBusy as error:

@@ -53,6 +53,7 @@ class Renderer:
         self._fixed = {
             "is_read_only": is_read_only,
             "has_login": has_login,
+            "hides_arguments": source.hides_arguments,
             "pages": [page for page in PAGES.values() if page.path != "/job"],
             "target": target,
             "stamp": _stamp(),

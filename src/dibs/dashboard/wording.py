@@ -8,7 +8,10 @@ from typing import Any
 
 from markupsafe import Markup, escape
 
+from dibs.client.terms import format_tags
 from dibs.model.raised import gist
+from dibs.model.selection import exact_pattern
+from dibs.text.escaping import visible
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
 LONGEST = 64 * 1024
@@ -129,7 +132,13 @@ def short_id(value: str) -> Markup:
     return escape(value if len(value) <= 40 else value[:39] + "…")
 
 
+def tag_links(tags: dict[str, str]) -> list[tuple[str, str]]:
+    """Return each tag's label, and the search that finds exactly its value."""
+    return [(visible(f"{name}={text}"), format_tags({name: exact_pattern(text)})) for name, text in tags.items()]
+
+
 FILTERS: dict[str, Any] = {
+    "tag_links": tag_links,
     "number": number,
     "duration": duration,
     "clock": clock,

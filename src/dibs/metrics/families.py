@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from dibs.brokers.contract import QueueInfo
-from dibs.ledger.slots import busy
+from dibs.ledger.slots import busy, running
 from dibs.ledger.snapshot import Snapshot
 from dibs.metrics.exposition import Family, Sample
+from dibs.model.message import now_ms
 
 
-def of_queues(queues: Sequence[QueueInfo]) -> list[Family]:
-    """Return what queues hold; what this broker can't count is left out."""
+def of_queues(queues: Sequence[QueueInfo], ages: Mapping[str, float] | None = None) -> list[Family]:
+    """Return the metrics of queues, without those that the broker cannot count. `ages` come from `QueueAges`."""
 
-    def gauge(name: str, text: str, count: Callable[[QueueInfo], int | None]) -> Family:
+    def gauge(name: str, text: str, count: Callable[[QueueInfo], float | None]) -> Family:
         counts = [(info.name, count(info)) for info in queues]
         samples = [Sample({"queue": queue}, number) for queue, number in counts if number is not None]
         return Family(f"dibs_queue_{name}", "gauge", text, samples)
@@ -29,6 +30,12 @@ def of_queues(queues: Sequence[QueueInfo]) -> list[Family]:
         gauge("dead", "Dead letters.", lambda info: info.dead),
         gauge("consumers", "Connected consumers.", lambda info: info.consumers),
         gauge("paused", "1 while the queue is paused.", lambda info: int(info.is_paused)),
+        gauge(
+            "oldest_waiting_seconds",
+            "How long the oldest ready job has been ready; 0 if there is none. On RabbitMQ, the dashboard reads it "
+            "from the ledger, and a worker estimates it from its last job and from when the queue was last empty.",
+            lambda info: (ages or {}).get(info.name),
+        ),
     ]
 
 
@@ -65,6 +72,16 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
         gauge("dibs_worker_memory_bytes", "Resident memory of the supervisor.", lambda one: one.memory_bytes),
         gauge("dibs_slots", "Jobs that the worker can run concurrently.", lambda one: one.slots),
         gauge("dibs_jobs_running", "Jobs that the worker is running.", busy),
+        Family(
+            "dibs_worker_longest_running_seconds",
+            "gauge",
+            "Run time so far of the worker's longest running job in each queue; 0 if there is none.",
+            [
+                Sample({**labels(one), "queue": queue}, seconds)
+                for one in snapshots
+                for queue, seconds in _longest_running(one).items()
+            ],
+        ),
         gauge("dibs_executors", "Executor processes of the worker.", lambda one: len(one.executors)),
         Family(
             "dibs_executor_memory_bytes",
@@ -77,6 +94,14 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
             ],
         ),
     ]
+
+
+def _longest_running(snapshot: Snapshot) -> dict[str, float]:
+    now = now_ms()  # not `snapshot.at`: a worker makes no new snapshot while its job hangs
+    longest = dict.fromkeys(snapshot.queues, 0.0)
+    for job in running(snapshot):
+        longest[job.queue] = max(longest.get(job.queue, 0.0), (now - job.since) / 1000)
+    return longest
 
 
 def _ended(snapshots: Sequence[Snapshot]) -> Family:

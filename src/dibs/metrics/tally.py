@@ -54,12 +54,14 @@ class Spread:
 class _Series:
     """The jobs of one task in one queue that ended in one way."""
 
-    __slots__ = ("count", "duration", "wait")
+    __slots__ = ("count", "duration", "ready_since", "wait")
 
     def __init__(self, duration: Spread, wait: Spread) -> None:
         self.count = 0
         self.duration = duration
         self.wait = wait
+        #: When the last counted job became ready, in ms since 1970; 0 if unknown.
+        self.ready_since = 0
 
 
 class Tally:
@@ -90,7 +92,8 @@ class Tally:
             started = run.started
             found.duration.add(run.ended - started)
             if message.attempt == 1 and not message.crashes and message.enqueued is not None:
-                found.wait.add(started - (message.due or message.enqueued))
+                found.ready_since = since = message.due or message.enqueued
+                found.wait.add(started - since)
 
     def _new(self, queue: str, task: str | None, kind: type[Outcome]) -> _Series:
         """Return a series that is kept under its own name, or the one of all unknown tasks."""
@@ -100,6 +103,11 @@ class Tally:
             duration, wait = self._spreads.setdefault((queue, label), (Spread(), Spread()))
             found = self._series[key] = _Series(duration, wait)
         return found
+
+    def last_ready_since(self) -> dict[str, int]:
+        """Return when the latest finished job of each queue became ready. The jobs behind it became ready later."""
+        times = sorted((one.ready_since, queue) for (queue, _, _), one in list(self._series.items()))
+        return {queue: since for since, queue in times if since}
 
     def families(self) -> list[Family]:
         """Return what was counted."""

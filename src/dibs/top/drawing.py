@@ -29,6 +29,7 @@ Tab, 1 2 3     switch panes
 p              pause or resume the selected queue
 c              cancel the selected job
 r              replay the selected dead letter
+/              search jobs by tag, such as order_id=47*; Esc ends it
 y, n           confirm or decline; any other key declines
 q              quit
 ?              this help
@@ -56,8 +57,10 @@ def draw(view: View, width: int, height: int) -> list[StyledLine]:
         detail = ""
     else:
         middle, detail = _panes(view, width, room)
+    if view.state.prompt is not None:
+        detail = view.state.said or "Search by tag, such as order_id=4711 or order_id=47*. Esc cancels."
     is_cancel = view.state.question is not None and view.state.question.verb == "cancel"
-    foot = [((f" {_CANCEL_WARNING}", "warn") if is_cancel else (f" {detail}", "dim"),), _foot(view)]
+    foot = [((f" {_CANCEL_WARNING}", "warn") if is_cancel else (f" {detail}", "dim"),), _foot(view, width)]
     lines = [_head(view, width), _summary(view), *notice, *(middle + [()] * room)[:room], *foot]
     return [fit(line, width) for line in lines[:height]]
 
@@ -67,7 +70,7 @@ def snapshot(view: View, width: int) -> list[StyledLine]:
     lines = [_head(view, width), _summary(view), *_notice(view, width)]
     for pane in PANES:
         shown = body(pane, view, width)
-        rows = shown.rows[:_LATEST] if pane == "failures" else shown.rows
+        rows = shown.rows[:_LATEST] if pane == "failures" and not view.state.tags else shown.rows
         lines += [(), ((_title(shown), ""),), *(row.line for row in rows)]
         lines += [((shown.empty, ""),)] * (not shown.rows)
     return [fit(line, width) for line in lines]
@@ -128,15 +131,19 @@ def _named(what: str, queues: Sequence[QueueInfo], style: str) -> list[StyledLin
     return [((f"{what}: {names}", style),)] if names else []
 
 
-def _foot(view: View) -> StyledLine:
+def _foot(view: View, width: int) -> StyledLine:
     state = view.state
+    if state.prompt is not None:
+        return ((f" /{state.prompt[-max(width - 3, 1) :]}█", "title"),)
     if state.question is not None:
         return ((f" {question(state.question)} ", "warn"), ("y/n", "title"))
     if state.is_help:
         return ((" any key: back", "dim"),)
     if state.said:
         return ((f" {state.said}", "title"),)
-    return ((f" {_KEYS[state.pane]}   ↑↓ select   Tab pane   ? help   q quit", "dim"),)
+    keys = "c cancel  r replay" if state.tags and state.pane == "failures" else _KEYS[state.pane]
+    search = "Esc end search" if state.tags else "/ search"
+    return ((f" {keys}   ↑↓ select   Tab pane   {search}   ? help   q quit", "dim"),)
 
 
 def question(operation: Operation) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import Broker
+from dibs.app import Dibs
 from dibs.model.message import now_ms
 from dibs.top.cells import one_line
 from dibs.top.drawing import draw, page_rows
@@ -24,26 +24,32 @@ _SILENCE = 5.0
 _GAP = 1.5
 
 
-def peek(broker: Broker, names: Collection[str], sleep: Callable[[float], None] = time.sleep) -> View:
+def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = time.sleep) -> View:
     """Return what there is to see now. Looks twice, so that it can tell how fast things go."""
-    first = look(broker, names, now_ms)
+    first = look(app, tags, now_ms)
     sleep(_GAP)
-    last = look(broker, names, now_ms)
-    return View(location=one_line(broker.location), now=last.at, look=last, rates=rates([first, last]))
+    last = look(app, tags, now_ms)
+    return View(
+        location=one_line(app.broker.location),
+        now=last.at,
+        look=last,
+        rates=rates([first, last]),
+        state=UiState(tags=tags),
+    )
 
 
 class Live:
     """The screen, until the user quits."""
 
-    def __init__(self, broker: Broker, names: Collection[str], interval: float, terminal: Terminal) -> None:
+    def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, terminal: Terminal) -> None:
         self._terminal = terminal
         self._interval = interval
-        self._location = one_line(broker.location)
-        self._state = UiState()
+        self._location = one_line(app.broker.location)
+        self._state = UiState(tags=tags, pane="failures" if tags else "queues")
         self._looks: list[Look] = []
         self._trouble = ""
         self._heard = time.monotonic()
-        self._poller = Poller(broker, names, interval, terminal.wake)
+        self._poller = Poller(app, tags, interval, terminal.wake)
 
     def run(self) -> None:
         """Show it until the user quits."""
@@ -94,6 +100,8 @@ class Live:
         self._state, operation = press(
             self._state, key, {pane: rows(pane, view) for pane in PANES}, page_rows(height)
         )
+        if self._state.tags != view.state.tags:
+            self._poller.search(self._state.tags)
         if operation is not None:
             self._state = replace(self._state, said=f"{operation.verb} {operation.name} …")
             self._poller.do(operation)

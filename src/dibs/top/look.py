@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.app import Dibs
+from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy, LedgerUnavailable
+from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute
 from dibs.model.raised import gist
 from dibs.top.cells import one_line
 
-#: So many of the latest failures are shown.
-_FAILURES = 50
+#: The most failures, and the most results of a search.
+_ROWS = 50
 #: Speed is told over so many ms: workers speak once a second, so two looks alone would make it flicker.
 _WINDOW = 6_000
 #: The ledger's minutes are asked for so many ms back; between looks that are farther apart than that, less a minute,
@@ -36,6 +38,15 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True):
     gist: str
 
 
+class FoundJob(msgspec.Struct, frozen=True):
+    """A result of a search by tag."""
+
+    #: Without its error, which can be large.
+    job: JobInfo
+    #: The error on one line, or "".
+    gist: str
+
+
 class Look(msgspec.Struct, frozen=True, kw_only=True):
     """One look at everything. Times are ms since 1970."""
 
@@ -44,6 +55,10 @@ class Look(msgspec.Struct, frozen=True, kw_only=True):
     workers: Sequence[Snapshot] = ()
     #: The latest one first.
     failures: Sequence[Failed] = ()
+    #: The search, its results, and whether more jobs may match.
+    tags: Mapping[str, str] = {}
+    found: Sequence[FoundJob] = ()
+    has_more: bool = False
     #: What was done of late, by minute and queue.
     minutes: Sequence[Minute] = ()
     #: Else nothing is known of workers and failures.
@@ -79,41 +94,45 @@ class Rates(msgspec.Struct, frozen=True):
         return Pace(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
 
 
-def look(broker: Broker, names: Collection[str], now: Callable[[], int]) -> Look:
-    """Ask the broker for everything that is shown.
-
-    Args:
-        broker: whom.
-        names: queues to look for, where it can't list them; those that its workers consume are looked for too.
-        now: tells the time.
-    """
+def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> Look:
+    """Query everything that is shown, including the jobs with these tags."""
+    broker, page = app.broker, Page([], None)
     workers: Sequence[Snapshot] = ()
     failures: Sequence[Failed] = ()
     minutes: Sequence[Minute] = ()
     has_ledger, has_workers, note = True, True, ""
     try:
         try:
-            workers = broker.ledger.workers()
+            workers = app.control.workers()
         except BrokerBusy as error:  # an alarm: all else can be told
             has_workers, note = False, str(error)
-        failures = [_failed(failure) for failure in broker.ledger.failures(limit=_FAILURES)]
+        if tags:
+            page = app.jobs(tags=tags, limit=_ROWS, timeout=0)
+        failures = [_failed(failure) for failure in broker.ledger.failures(limit=_ROWS)]
         minutes = broker.ledger.minutes(now() - _BACK)
     except LedgerUnavailable as error:
         has_ledger, note = False, f"Workers and failures are unavailable: {error}"
-    wanted = known_queues(broker, names).union(*(worker.queues for worker in workers))
-    if not wanted and not broker.capabilities.lists_queues and not note:
+    queues = app.control.queues(workers=workers)
+    if not (queues or app.queue_names) and not broker.capabilities.lists_queues and not note:
         note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
-    queues = attended(broker.queues(wanted), workers)
     return Look(
         at=now(),
         queues=queues,
         workers=workers,
         failures=failures,
+        tags=tags,
+        found=[_found(job) for job in page.jobs],
+        has_more=page.next is not None,
         minutes=minutes,
         has_ledger=has_ledger,
         has_workers=has_workers,
         note=note,
     )
+
+
+def _found(job: JobInfo) -> FoundJob:
+    error = gist(job.error) if job.error and job.status != "done" else job.reason or ""
+    return FoundJob(msgspec.structs.replace(job, error=None), one_line(error))
 
 
 def _failed(failure: Failure) -> Failed:

@@ -7,11 +7,12 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
+from dibs.client.terms import format_tags
 from dibs.ledger.slots import busy
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.top import wording
 from dibs.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
-from dibs.top.look import Failed, Rates
+from dibs.top.look import Failed, FoundJob, Rates
 from dibs.top.view import Operation, Pane, View
 
 #: Columns of a bar of progress.
@@ -60,7 +61,7 @@ def body(pane: Pane, view: View, width: int) -> PaneContent:
         case "workers":
             return _workers(view, width)
         case "failures":
-            return _failures(view, width)
+            return _search_results(view, width) if view.state.tags else _failures(view, width)
 
 
 def rows(pane: Pane, view: View) -> list[Row]:
@@ -196,6 +197,35 @@ def _running(job: Running, worker: Snapshot, now: int, width: int) -> Row:
     says = [f"job {one_line(job.id)}", task, f"queue {where}", f"in {one_line(worker.worker)}"]
     operation = Operation("cancel", job.id, name=f"{task} {one_line(job.id)}")
     return Row(f"job {job.id}", fit(line, width), " · ".join(says), operation)
+
+
+def _search_results(view: View, width: int) -> PaneContent:
+    look, heads = view.look, f"with {format_tags(view.state.tags)}"
+    if look is None or look.tags != view.state.tags:
+        return PaneContent("JOBS", 11, heads, [], 0, "searching …")
+    made = [_search_result(found, width, view.now) for found in look.found]
+    heads += " (newest only)" * look.has_more
+    return PaneContent("JOBS", 11, heads, made, len(made), _none("matching jobs", is_known=look.has_ledger))
+
+
+def _search_result(found: FoundJob, width: int, now: int) -> Row:
+    job = found.job
+    task, tags = one_line(job.task or "plain message"), format_tags(job.tags)
+    changed = job.ended or job.started or job.enqueued
+    note = wording.far(job.progress) if job.progress and job.status == "running" else found.gist
+    line = (
+        (left(wording.moment(changed, now) if changed else "–", 11), "dim"),
+        (left(job.status, 10), {"dead": "bad", "running": "good"}.get(job.status, "")),
+        (left(task, 22 if width < _WIDE else 32) + " ", ""),
+        (f"{tags}  ", "dim"),
+        (note, ""),
+    )
+    says = [f"job {one_line(job.id)}", f"queue {one_line(job.queue)}", f"attempt {job.attempt}", note]
+    operation = Operation(
+        "replay" if job.status == "dead" else "cancel", job.id, job.queue, f"{task} {one_line(job.id)}"
+    )
+    is_final = job.status in {"done", "cancelled"}
+    return Row(job.id, fit(line, width), " · ".join(filter(None, says)), None if is_final else operation)
 
 
 def _failures(view: View, width: int) -> PaneContent:

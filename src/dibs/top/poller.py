@@ -1,6 +1,6 @@
-"""The thread that asks the broker, look after look, and does what the user wants done in between.
+"""The thread that polls the broker, and runs the user's operations between polls.
 
-One thread does both, so that the next look shows what was done. The screen never waits for it.
+One thread does both, so the next poll shows the operation's effect. The screen never waits for it.
 """
 
 from __future__ import annotations
@@ -8,14 +8,13 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 
 import msgspec
 
-from dibs.brokers.contract import Broker
+from dibs.app import Dibs
 from dibs.errors import DibsError
 from dibs.model.message import now_ms
-from dibs.model.selection import Selection
 from dibs.top.cells import one_line
 from dibs.top.look import Look, look
 from dibs.top.view import Operation
@@ -31,39 +30,43 @@ class Trouble(msgspec.Struct, frozen=True):
 
 
 class OperationResult(msgspec.Struct, frozen=True):
-    """What came of an operation."""
+    """The message that follows an operation."""
 
     text: str
 
 
-#: What the poller has to say. An exception is a fault of ours.
+#: An exception among these is a bug in dibs.
 PollerEvent = Look | Trouble | OperationResult | Exception
 
 
 class Poller:
-    """Looks until it is closed.
+    """Polls until it is closed.
 
     Args:
-        broker: whom it asks.
-        names: queues that it asks for, where the broker can't list them.
-        interval: seconds from one look to the next.
-        on_news: is called in the poller's thread when there are news to `take`.
+        app: the app to query.
+        tags: the initial search.
+        interval: seconds between polls.
+        on_news: called in the poller's thread when there is an event to `take`.
     """
 
-    def __init__(self, broker: Broker, names: Collection[str], interval: float, on_news: Callable[[], None]) -> None:
-        self._broker = broker
-        self._names = names
+    def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, on_news: Callable[[], None]) -> None:
+        self._app = app
+        self._tags = tags
         self._interval = interval
         self._on_news = on_news
         self._news: queue.SimpleQueue[PollerEvent] = queue.SimpleQueue()
-        self._operations: queue.SimpleQueue[Operation | None] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Operation | Mapping[str, str] | None] = queue.SimpleQueue()
         # A daemon: who quits does not wait for a broker that does not answer.
         self._thread = threading.Thread(target=self._run, name="dibs-top-poller", daemon=True)
         self._thread.start()
 
     def do(self, operation: Operation) -> None:
-        """Have something done, as soon as the look that is under way is over."""
-        self._operations.put(operation)
+        """Run an operation after the current poll."""
+        self._requests.put(operation)
+
+    def search(self, tags: Mapping[str, str]) -> None:
+        """Replace the search, and poll at once."""
+        self._requests.put(tags)
 
     def take(self) -> list[PollerEvent]:
         """Return the news since the last call."""
@@ -73,8 +76,8 @@ class Poller:
         return found
 
     def close(self) -> None:
-        """Look no more."""
-        self._operations.put(None)
+        """Stop polling."""
+        self._requests.put(None)
 
     def _run(self) -> None:
         pause = self._interval
@@ -91,25 +94,28 @@ class Poller:
 
     def _look(self) -> bool:
         try:
-            self._say(look(self._broker, self._names, now_ms))
+            self._say(look(self._app, self._tags, now_ms))
         except DibsError as error:
             self._say(Trouble(str(error)))
-            self._broker.close()  # the next look connects anew, also where the file is another one now
+            self._app.broker.close()  # the next poll reconnects, even if the file was replaced
             return False
         return True
 
     def _rest(self, seconds: float) -> bool:
-        """Wait for the next look; at once where something was done. False: there is to be none."""
+        """Wait for the next poll or a request. Return False if the poller was closed."""
         try:
-            operation = self._operations.get(timeout=seconds)
+            request = self._requests.get(timeout=seconds)
         except queue.Empty:
             return True
-        if operation is None:
+        if request is None:
             return False
+        if not isinstance(request, Operation):
+            self._tags = request
+            return True
         try:
-            self._say(OperationResult(carry_out(self._broker, operation)))
+            self._say(OperationResult(carry_out(self._app, request)))
         except DibsError as error:
-            self._say(OperationResult(f"could not {operation.verb} {operation.name}: {one_line(str(error))}"))
+            self._say(OperationResult(f"could not {request.verb} {request.name}: {one_line(str(error))}"))
         return True
 
     def _say(self, news: PollerEvent) -> None:
@@ -117,17 +123,17 @@ class Poller:
         self._on_news()
 
 
-def carry_out(broker: Broker, operation: Operation) -> str:
-    """Do what the user wants done, and return what came of it."""
+def carry_out(app: Dibs, operation: Operation) -> str:
+    """Run an operation, and return the message for the user."""
     match operation.verb:
         case "pause":
-            broker.pause(operation.target)
+            app.control.pause(operation.target)
             return f"paused {operation.name}"
         case "resume":
-            broker.resume(operation.target)
+            app.control.resume(operation.target)
             return f"resumed {operation.name}"
         case "cancel":
-            return f"cancel {operation.name}: {broker.cancel([operation.target])[operation.target]}"
+            return f"cancel {operation.name}: {app.broker.cancel([operation.target])[operation.target]}"
         case "replay":
-            count = broker.replay(operation.queue, Selection(ids=frozenset({operation.target})))
+            count = app.control.replay(operation.target, queue=operation.queue)
             return f"replayed {operation.name}" if count else f"{operation.name} is no longer a dead letter"

@@ -6,15 +6,17 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from dibs.client.terms import parse_search
+from dibs.errors import BadOption
 from dibs.top.panes import Row
 from dibs.top.view import PANES, Cursor, Operation, Pane, UiState
 
 #: By how many rows a key moves the cursor; pages are counted by the caller.
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1}
-_VERBS: dict[str, tuple[Pane, str]] = {
-    "p": ("queues", "Select a queue to pause or resume (1, ↑↓)."),
-    "c": ("workers", "Select a running job to cancel (2, ↑↓)."),
-    "r": ("failures", "Select a dead letter to replay (3, ↑↓). Retries run automatically."),
+_VERBS: dict[str, tuple[set[str], str]] = {
+    "p": ({"pause", "resume"}, "Select a queue to pause or resume (1, ↑↓)."),
+    "c": ({"cancel"}, "Select a running job to cancel (2, ↑↓)."),
+    "r": ({"replay"}, "Select a dead letter to replay (3, ↑↓). Retries run automatically."),
 }
 
 
@@ -35,30 +37,55 @@ def press(
     if state.is_help:
         return replace(state, is_help=False), None
     state = replace(state, said="")
+    if state.prompt is not None:
+        return _edit(state, state.prompt, key), None
+    return _navigate(state, key, rows, page), None
+
+
+def _edit(state: UiState, prompt: str, key: str) -> UiState:
+    match key:
+        case "escape":
+            return replace(state, prompt=None)
+        case "backspace":
+            return replace(state, prompt=prompt[:-1])
+        case "enter":
+            try:
+                return replace(state, prompt=None, tags=parse_search(prompt), pane="failures")
+            except BadOption as error:
+                return replace(state, said=str(error))
+        case _:
+            return replace(state, prompt=prompt + key) if len(key) == 1 and key.isprintable() else state
+
+
+def _navigate(state: UiState, key: str, rows: Mapping[Pane, Sequence[Row]], page: int) -> UiState:
     match key:
         case "q":
-            return replace(state, is_quitting=True), None
+            return replace(state, is_quitting=True)
         case "?" | "h":
-            return replace(state, is_help=True), None
+            return replace(state, is_help=True)
+        case "/":
+            return replace(state, prompt="")
+        case "escape":
+            return replace(state, tags={})
         case "tab" | "right" | "back-tab" | "left":
             step = 1 if key in {"tab", "right"} else -1
-            return replace(state, pane=PANES[(PANES.index(state.pane) + step) % len(PANES)]), None
+            return replace(state, pane=PANES[(PANES.index(state.pane) + step) % len(PANES)])
         case "1" | "2" | "3":
-            return replace(state, pane=PANES[int(key) - 1]), None
+            return replace(state, pane=PANES[int(key) - 1])
         case "p" | "c" | "r":
-            return _ask(state, key, rows), None
+            return _ask(state, key, rows[state.pane])
         case _:
-            return _move(state, key, rows[state.pane], page), None
+            return _move(state, key, rows[state.pane], page)
 
 
-def _ask(state: UiState, key: str, rows: Mapping[Pane, Sequence[Row]]) -> UiState:
-    """Ask whether to do it to the row that is chosen, where that can be."""
-    pane, hint = _VERBS[key]
-    row = chosen(state, rows[pane]) if state.pane == pane else None
-    if row is None or row.operation is None:
+def _ask(state: UiState, key: str, rows: Sequence[Row]) -> UiState:
+    """Ask for confirmation, if the key applies to the selected row."""
+    verbs, hint = _VERBS[key]
+    row = chosen(state, rows)
+    if row is None or row.operation is None or row.operation.verb not in verbs:
         return replace(state, said=hint)
     # The row that was asked about stays chosen, whatever comes above it.
-    return replace(_choose(state, rows[pane], _place(state, rows[pane])), question=row.operation)
+    return replace(_choose(state, rows, _place(state, rows)), question=row.operation)
 
 
 def chosen(state: UiState, rows: Sequence[Row]) -> Row | None:

@@ -15,7 +15,7 @@ PANES: tuple[Pane, ...] = ("queues", "workers", "failures")
 
 
 class Operation(msgspec.Struct, frozen=True):
-    """Something that the user wants done to the broker."""
+    """A change that the user requests."""
 
     verb: Literal["pause", "resume", "cancel", "replay"]
     #: The queue's name, or the job's id.
@@ -40,13 +40,17 @@ class Cursor(msgspec.Struct, frozen=True):
 
 
 class UiState(msgspec.Struct, frozen=True):
-    """What the user is at."""
+    """The state that keys change."""
 
     pane: Pane = "queues"
     cursors: Mapping[Pane, Cursor] = {}
     #: To be confirmed.
     question: Operation | None = None
     is_help: bool = False
+    #: The current search. While there is one, its jobs replace the failures.
+    tags: Mapping[str, str] = {}
+    #: The text in the search prompt; None while the prompt is closed.
+    prompt: str | None = None
     #: What came of the last operation.
     said: str = ""
     is_quitting: bool = False

@@ -9,7 +9,6 @@ from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages.jobs import AGES, Age
 from dibs.dashboard.source import DataSource
-from dibs.ledger.life import JobSelection
 from dibs.model.message import now_ms
 from dibs.outcome import Reason
 
@@ -22,6 +21,7 @@ class DeadQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     queue: str | None = None
     task: str | None = None
     reason: str | None = None
+    tags: str | None = None
     since: Age | None = None
     after: str | None = None
 
@@ -31,14 +31,16 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
     board = source.board()
     now = now_ms()
     filters = resolve(source, query.queue, query.task)
-    selection = JobSelection(
-        statuses=frozenset({"dead"}),
+    found = source.jobs(
+        status="dead",
         queue=filters.queue,
         task=filters.task,
         reason=query.reason,
-        since=now - AGES[query.since] if query.since else None,
+        tags=source.parse_tags(query.tags),
+        since=AGES[query.since] if query.since else None,
+        limit=_ROWS,
+        after=query.after,
     )
-    found = source.jobs(selection, limit=_ROWS, after=query.after)
     return {
         "board": board,
         "filters": filters,
@@ -47,7 +49,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
         "reasons": Reason.__args__,  # type: ignore[attr-defined]  # typing gives Literal no such attribute
         "ages": list(AGES),
         "tasks": source.tasks(),
-        "is_filtered": bool(query.task or query.reason or query.since),
+        "is_filtered": bool(query.task or query.tags or query.reason or query.since),
     }
 
 

@@ -35,7 +35,9 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "body": None if job.body is None else pretty(job.body),
         "result": None if job.result is None else pretty(job.result),
         "error": None if job.error is None else clip(job.error),
-        "hides": source.hides_arguments,
+        "headers": [
+            (whole(name), pretty(json.dumps(value, default=str).encode())) for name, value in job.headers.items()
+        ],
         "is_over": job.status in {"done", "dead", "cancelled"},
     }
 

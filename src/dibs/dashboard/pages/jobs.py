@@ -7,15 +7,15 @@ from typing import Literal
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
-from dibs.ledger.life import STATUSES, JobSelection, Status
+from dibs.ledger.life import STATUSES, Status
 from dibs.model.message import now_ms
 from dibs.text.spelling import nearest
 
 _ROWS = 50
 #: How old at the most, as the address has it.
 Age = Literal["5m", "1h", "24h", "7d"]
-#: The same in ms.
-AGES: dict[str, int] = {"5m": 300_000, "1h": 3_600_000, "24h": 86_400_000, "7d": 604_800_000}
+#: The same in seconds.
+AGES: dict[str, int] = {"5m": 300, "1h": 3600, "24h": 86_400, "7d": 604_800}
 
 
 class JobsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -24,6 +24,7 @@ class JobsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     status: Status | None = None
     queue: str | None = None
     task: str | None = None
+    tags: str | None = None
     since: Age | None = None
     after: str | None = None
     #: What was searched for and not found.
@@ -35,13 +36,15 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     board = source.board()
     now = now_ms()
     filters = resolve(source, query.queue, query.task)
-    selection = JobSelection(
-        statuses=None if query.status is None else frozenset({query.status}),
+    found = source.jobs(
+        status=query.status,
         queue=filters.queue,
         task=filters.task,
-        since=now - AGES[query.since] if query.since else None,
+        tags=source.parse_tags(query.tags),
+        since=AGES[query.since] if query.since else None,
+        limit=_ROWS,
+        after=query.after,
     )
-    found = source.jobs(selection, limit=_ROWS, after=query.after)
     return {
         "board": board,
         "filters": filters,

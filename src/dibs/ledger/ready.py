@@ -1,0 +1,40 @@
+"""Finds the jobs that have been ready longest, in a file with the ledger's tables.
+
+It reads only the front of a queue at each priority, so its cost does not grow with the backlog.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+#: Jobs read per priority. More than one, because a job that was delayed keeps its early position.
+_FRONT = 1000
+
+# Served by dibs_ready, in its order.
+_NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = ? AND priority < ?"
+_READY = """
+SELECT id, max(ifnull(enqueued, 0), ifnull(due, 0)) FROM dibs_jobs
+WHERE state = 0 AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
+"""
+# Served by dibs_delayed, in its order.
+_DUE = """
+SELECT id, max(ifnull(enqueued, 0), due) FROM dibs_jobs
+WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
+"""
+
+
+def ready_times(connection: sqlite3.Connection, queue: str, *, now: int, extra: int = 0) -> dict[str, int]:
+    """Return when each job at the front of a queue became ready, by id. Jobs without a time are left out.
+
+    Args:
+        connection: to a file with the tables.
+        queue: the name, with the namespace.
+        now: in ms since 1970.
+        extra: how many of the jobs the caller may discard.
+    """
+    limit = _FRONT + extra
+    rows = connection.execute(_DUE, (queue, now, limit)).fetchall()
+    priority = 2**63 - 1
+    while (priority := connection.execute(_NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
+        rows += connection.execute(_READY, (queue, priority, limit))
+    return {job_id: since for job_id, since in rows if since > 0}

@@ -1,0 +1,121 @@
+"""Tags on the command line."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs.model.headers import TAGS
+from dibs.outcome import Dead
+from tests.waiting import job, receive, until
+
+ODD = "5%_ o'b \"<b>\x1b[2J https://x"
+
+
+def bury(broker):
+    orders = {"a": "4711", "b": "4712", "c": "5", "odd": ODD, "order=5": "6", "private": "47s3cret"}
+    broker.send(
+        [
+            job(
+                "mail",
+                id=name,
+                task="shop.send",
+                headers={TAGS: {"order": order}, "tenant": f"t{order}"},
+                is_private=name == "private",
+            )
+            for name, order in orders.items()
+        ]
+    )
+    with closing(broker.consume(["mail"], limit=6)) as consumer:
+        consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 6)])
+    until(lambda: len(broker.ledger.endings(list(orders))) == 6)
+
+
+@pytest.fixture
+def buried(shell):
+    with closing(shell.open()) as app:
+        bury(app.broker)
+    return shell
+
+
+def jobs(shell, *words):
+    return {each["id"] for each in shell.ok("jobs", "--json", *words).json()["jobs"]}
+
+
+def dead(shell, *words):
+    return {each["id"] for each in shell.ok("dead", "list", "--json", *words).json()}
+
+
+@pytest.mark.slow
+def test_the_same_words_find_replay_and_drop_jobs(shell, shared_world):
+    bury(shared_world.open())
+    namespace = getattr(shared_world, "namespace", "")
+    (shell.directory / "bare.py").write_text(f"import dibs\napp = dibs.Dibs(namespace={namespace!r})")
+    shell.env |= {"DIBS_URL": shared_world.url, "DIBS_APP": "bare"}
+
+    assert jobs(shell, "order=47*") == {"a", "b"}
+    until(lambda: dead(shell, "order=4711") == {"a"})
+    until(lambda: shell.ok("dead", "replay", "order=4711", "--yes").out == "replayed 1\n")
+    until(lambda: shell.ok("dead", "drop", "order=47*", "--yes").out == "dropped 1\n")
+    until(lambda: dead(shell, "mail") == {"c", "odd", "order=5", "private"})
+
+
+def test_a_queue_options_and_terms_combine_in_any_order(buried):
+    assert dead(buried, "mail", "--task", "send", "order=47*") == dead(buried, "order=47*", "mail") == {"a", "b"}
+    assert jobs(buried, "order=4711\r", "--state", "dead") == {"a"}
+    assert jobs(buried, "order=4711", "--state", "dead", "other=1") == set()
+
+
+def test_special_characters_are_text(buried):
+    assert jobs(buried, f"order={ODD}") == dead(buried, f"order={ODD}") == {"odd"}
+    assert jobs(buried, "order=4%") == set()
+
+
+@pytest.mark.parametrize("command", ["jobs", "job odd", "dead list mail", "dead show odd"])
+def test_tags_are_shown_without_terminal_codes(buried, command):
+    out = buried.ok(*command.split()).out
+
+    assert "order=\"5%_ o'b" in out
+    assert "\x1b" not in out
+
+
+@pytest.mark.parametrize("command", ["jobs", "job private", "dead list mail", "dead show private"])
+def test_a_private_job_shows_neither_tags_nor_headers(buried, command):
+    assert "s3cret" not in buried.ok(*command.split()).out + buried.ok(*command.split(), "--json").out
+
+
+def test_json_has_tags_and_headers_apart(buried):
+    for command in (["job"], ["dead", "show"]):
+        shown = buried.ok(*command, "a", "--json").json()
+
+        assert (shown["tags"], shown["headers"]) == ({"order": "4711"}, {"tenant": "t4711"})
+
+
+@pytest.mark.parametrize("command", ["jobs", "dead list mail"])
+def test_the_next_page_keeps_the_search(buried, command):
+    assert f"dibs {command} 'order=47*' " in buried.ok(*command.split(), "order=47*", "--limit", "1").err
+
+
+def test_an_existing_id_or_queue_wins_over_a_tag(buried):
+    buried.ok("send", "order=4711", "text")
+
+    assert buried.ok("dead", "drop", "order=5", "--yes").out == "dropped 1\n"
+    assert dead(buried, "order=5") == {"c"}
+    assert dead(buried, "order=4711") == set()
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "message"),
+    [
+        ("jobs 4711", 2, "NAME=VALUE"),
+        ("top 4711", 2, "NAME=VALUE"),
+        ("jobs order=1 --after x", 2, "invalid cursor"),
+        ("dead drop order= --yes", 2, "Nothing was changed"),
+        ("dead drop order=4711 order=4712 --yes", 2, "twice"),
+        ("dead drop order=4711 --all --yes", 2, "not both"),
+        ("dead drop c order=4711 --yes", 2, "Not found"),
+        ("dead replay order=47*", 3, "Replay 2 dead letters"),
+    ],
+)
+def test_a_doubtful_command_changes_nothing(buried, command, code, message):
+    assert message in buried.refused(*command.split(), code=code)
+    assert buried.counts("mail").dead == 6
