@@ -59,6 +59,13 @@ class Ledger(Protocol):
         """Return the names of the tasks that have recorded jobs."""
         ...
 
+    def ready_since(self, queues: Collection[str]) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready. Queues without one are left out.
+
+        Takes a bounded time. Held by `tests/conformance/test_ready_since.py`.
+        """
+        ...
+
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. Takes some seconds at the most.
 

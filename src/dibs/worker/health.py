@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, QueueInfo
 from dibs.errors import BrokerError
+from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
+from dibs.model.message import now_ms
 from dibs.worker.ending import Ending
 from dibs.worker.frames import Ready
 from dibs.worker.showing import Showing
@@ -35,6 +37,7 @@ class Health:
         self._ending = ending
         self._turned = time.monotonic()
         self._depths: Depths | None = None
+        self._ages = QueueAges(now_ms())
         #: An executor has imported the app and accepts jobs.
         self.has_executor = False
 
@@ -81,9 +84,9 @@ class Health:
             families += tally.families()
         if self._depths is not None:
             # RabbitMQ counts no consumer of a busy worker that has given up its own: this one is there all the same.
-            families += of_queues(
-                [replace(info, consumers=max(info.consumers, int(is_ready))) for info in self._depths.ask()]
-            )
+            queues = [replace(info, consumers=max(info.consumers, int(is_ready))) for info in self._depths.ask()]
+            since = ({} if tally is None else tally.last_ready_since()) | self._depths.ready_since
+            families += of_queues(queues, self._ages.measure(queues, since, self._depths.counted))
         return render(families)
 
     def close(self) -> None:
@@ -102,6 +105,9 @@ class Depths:
         self._broker: Broker | None = None
         self._asked = -_FRESH
         self._infos: list[QueueInfo] = []
+        #: The time of the last count, and `Ledger.ready_since` at that time.
+        self.counted = 0
+        self.ready_since: dict[str, int] = {}
 
     def ask(self) -> list[QueueInfo]:
         """Return them, some seconds old at the most; none while the broker refuses or lets others wait for it."""
@@ -127,6 +133,9 @@ class Depths:
                     may_create=False,
                 )
                 self._broker.declare(ready.queues)
+            if self._broker.capabilities.is_ledger_exact:  # otherwise each worker would have to index every job
+                self.ready_since = self._broker.ledger.ready_since(self._queues)
+            self.counted = now_ms()
             return [info for info in self._broker.queues(self._queues) if info.name in self._queues]
         except BrokerError:
             return []  # the worker itself says in its log what is wrong with it

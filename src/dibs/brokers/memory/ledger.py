@@ -68,6 +68,13 @@ class MemoryLedger:
         with self._store.open() as store:
             return frozenset(entry.message.task for entry in store.every() if entry.message.task is not None)
 
+    def ready_since(self, queues: Collection[str]) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
+        with self._store.open() as store:
+            ready = [entry.message for entry in store.every() if entry.status == "ready"]
+        times = sorted(((max(each.enqueued or 0, each.due or 0), each.queue) for each in ready), reverse=True)
+        return {queue: since for since, queue in times if since and queue in queues}
+
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task."""
         with self._store.open() as store:

@@ -16,6 +16,7 @@ from dibs.brokers.sqlite.liveness import CLAIM_BITS, Standing, Worker, examine, 
 from dibs.brokers.sqlite.opened import Opened
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.ready import ready_times
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -78,6 +79,15 @@ class SqliteLedger:
         """Return the names of the tasks that have recorded jobs."""
         with self._one_moment() as connection:
             return tables.tasks(connection, prefix=self._prefix)
+
+    def ready_since(self, queues: Collection[str]) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
+        with self._one_moment() as connection:
+            return {
+                queue: min(times.values())
+                for queue in queues
+                if (times := ready_times(connection, self._prefix + queue, now=now_ms()))
+            }
 
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""

@@ -20,6 +20,7 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.errors import BrokerBusy
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.ready import ready_times
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -45,6 +46,7 @@ _BUDGET = 0.03
 _KNOWN = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 _PLACE = "SELECT next FROM dibs_index"
 # Served by the primary key.
+_BESIDE = "SELECT id, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _GONE = "SELECT id FROM dibs_index_beside WHERE gone IS NOT NULL AND id IN (SELECT value FROM json_each(?))"
 
 
@@ -157,6 +159,12 @@ class RabbitLedger:
         """Return the names of the tasks whose jobs it knows."""
         self.refresh()
         return self._follower().ask(tables.tasks)
+
+    def ready_since(self, queues: Collection[str]) -> dict[str, int]:
+        """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
+        running, _ = _running(self._replies().call_roll(self._timeout))
+        self.refresh()
+        return self._follower().ask(lambda connection: _ready_since(connection, queues, running))
 
     def backlog(self) -> Backlog:
         """Return how many jobs are not over, by queue and task. See `Ledger.backlog`."""
@@ -299,6 +307,20 @@ def _look_up(
     listed = json.dumps(list(ids))
     known, gone = ({job_id for (job_id,) in connection.execute(each, (listed,))} for each in (_KNOWN, _GONE))
     return place, tables.endings(connection, ids), known, gone
+
+
+def _ready_since(connection: sqlite3.Connection, queues: Collection[str], running: Collection[str]) -> dict[str, int]:
+    """The index lists running jobs as ready, and keeps the time of a replay outside the job's row."""
+    from dibs.brokers.rabbitmq.ledger.rows import DECODER  # noqa: PLC0415 -- loaded with the index
+
+    oldest = {}
+    for queue in queues:
+        times = ready_times(connection, queue, now=now_ms(), extra=len(running))
+        for job_id, data in connection.execute(_BESIDE, (json.dumps(list(times)),)):
+            times[job_id] = max(times[job_id], DECODER.decode(data).replayed)
+        if waiting := [since for job_id, since in times.items() if job_id not in running]:
+            oldest[queue] = min(waiting)
+    return oldest
 
 
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
