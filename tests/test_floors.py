@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -50,6 +51,8 @@ FLOORS = {
     "dibs.__main__": 7,
     "dibs": 7,
 }
+#: The layers of the RabbitMQ broker, lowest first.
+RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "admin", "broker")
 #: Who may import what comes from outside. What is not named here nobody imports.
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
@@ -156,6 +159,31 @@ def test_brokers_do_not_know_each_other() -> None:
     ]
 
     assert not wrong, "\n".join(map(str, wrong))
+
+
+def test_imports_go_down_inside_the_rabbitmq_broker() -> None:
+    layers = {
+        module: RABBITMQ_LAYERS.index(module.split(".")[3])
+        for module in MODULES
+        if module.startswith("dibs.brokers.rabbitmq.")
+    } | {"dibs.brokers.rabbitmq": len(RABBITMQ_LAYERS)}
+    inside = [found for found in inner_imports() if found.importer in layers and found.imported in layers]
+
+    assert [str(found) for found in inside if layers[found.importer] < layers[found.imported]] == []
+
+
+def test_the_amqp_layer_knows_no_jobs() -> None:
+    jobs = ("dibs.model.message", "dibs.outcome", "dibs.ledger", "dibs.brokers.contract")
+    inside = [found for found in inner_imports() if belongs_to(found.importer, "dibs.brokers.rabbitmq.amqp")]
+
+    assert [str(found) for found in inside if found.imported.startswith(jobs)] == []
+
+
+def test_one_module_uses_the_private_parts_of_pika() -> None:
+    private = re.compile(r"(?m)^(?!.*asyncio\._).*SLF001|pika\.(adapters|heartbeat)")
+    files = (SOURCE / "dibs/brokers/rabbitmq").rglob("*.py")
+
+    assert [path.name for path in files if private.search(path.read_text())] == ["connection.py"]
 
 
 def test_there_is_no_cycle() -> None:

@@ -84,7 +84,7 @@ def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
     broker = stage.app.broker
     for queue in ("plain", "left"):
         with pytest.raises(BrokerError):
-            broker._publisher().hand_over(flight_of([job(queue, b"early")], broker._names), timeout=2.0)
+            broker._producer().hand_over(flight_of([job(queue, b"early")], broker._names), timeout=2.0)
     stage.enqueue("work", "second")
     stage.app.get_task("tests.crash.tasks.work").using(delay=0.2).enqueue("delayed")
 

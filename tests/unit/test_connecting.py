@@ -45,7 +45,7 @@ def test_an_untrusted_certificate_is_explained(listener, tmp_path, monkeypatch, 
     context.load_cert_chain("cert.pem", "key.pem")
 
     with contextlib.closing(connect(f"amqps://127.0.0.1:{listener.getsockname()[1]}/{query}")) as broker:
-        link = broker._publisher().link
+        link = broker._producer().link
         with listener.accept()[0] as client, contextlib.suppress(OSError):
             context.wrap_socket(client, server_side=True).close()
         until(lambda: "not answered yet" not in str(link.trouble))
@@ -64,7 +64,7 @@ def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, cap
         return number, (await Channel.open(connection)).raw.channel_number
 
     with contextlib.closing(connect(rabbit_node.url)) as broker:
-        old, new = broker._publisher().link.run(deliver_late, PATIENCE, "testing")
+        old, new = broker._producer().link.run(deliver_late, PATIENCE, "testing")
 
     assert old != new
     assert [record for record in caplog.records if record.name.startswith("pika")] == []
@@ -82,7 +82,7 @@ def test_a_logging_handler_that_uses_the_broker_does_not_stop_reconnecting(rabbi
                 raise
 
     with Proxy(rabbit_node.port) as proxy, contextlib.closing(connect(proxy.url("?ledger=off"))) as broker:
-        link = broker._publisher().link
+        link = broker._producer().link
         until(lambda: link.trouble is None)
         monkeypatch.setattr(logging.getLogger("dibs.rabbitmq"), "handlers", [Handler()])
 

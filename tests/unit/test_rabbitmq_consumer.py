@@ -16,10 +16,10 @@ from pika.channel import Channel as PikaChannel
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.settlement import Holds
-from dibs.brokers.rabbitmq.queues.wakeup import Bell
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.proxy import Proxy
@@ -115,14 +115,14 @@ def test_an_owner_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch:
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    intake, ring = consumer._intake, Bell.ring
+    intake, ring = consumer._intake, Mailbox._wake
     rung: list[tuple[int, int]] = []
 
-    def noted(bell: Bell) -> None:
-        rung.append((len(intake.arrived), intake.capacity))
-        ring(bell)
+    def noted(mailbox: Mailbox) -> None:
+        rung.append((len(intake.mailbox._arrived), intake.capacity))
+        ring(mailbox)
 
-    monkeypatch.setattr(Bell, "ring", noted)
+    monkeypatch.setattr(Mailbox, "_wake", noted)
 
     consumer.receive(1)  # subscribes; what comes is left lying
 
@@ -399,7 +399,7 @@ def test_a_handover_that_finds_no_server_in_time_says_that_nothing_is_stored(wor
 
         proxy.refuse()
         proxy.cut()
-        until(lambda: broker._publisher().link.trouble is not None)
+        until(lambda: broker._producer().link.trouble is not None)
         with mock.patch.object(broker, "_timeout", 0.5), pytest.raises(DibsError, match=r"can't be reached|was lost"):
             broker.send([job("a", b"never")])
         proxy.accept()

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.releases
 
 @pytest.fixture
 def world(rabbit_node, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.deadscan._QUIET", 0.005)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.browser._QUIET", 0.005)
     with closing(RabbitWorld(rabbit_node)) as made:
         yield made
 

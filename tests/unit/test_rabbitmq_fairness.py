@@ -6,6 +6,7 @@ import pytest
 
 from dibs.brokers.rabbitmq.queues import receiver as intake
 from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.model.backoff import Backoff
 from dibs.outcome import Done
 from tests.waiting import job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld
@@ -19,7 +20,7 @@ def world(rabbit_node):
 
 @pytest.mark.parametrize("cause", ["waits for its turn", "has a new channel"])
 def test_a_queue_is_served_while_others_fill_every_free_slot(world, monkeypatch, cause):
-    monkeypatch.setattr(feed, "_PAUSE", 0.01)
+    monkeypatch.setattr(feed, "_BACKOFF", Backoff(first=0.01, limit=8))
     broker = world.open()
     broker.send([job("first")])
     consumer = broker.consume(["first", "quiet", "busy", "busier"], limit=1)
@@ -38,7 +39,7 @@ def test_a_queue_is_served_while_others_fill_every_free_slot(world, monkeypatch,
     broker.send([job(queue) for queue in ("busy", "busier") for _ in range(100)])
 
     for _ in range(150):
-        until(lambda: inner.arrived)
+        until(lambda: inner.mailbox._arrived)
         consumer.settle([(running, Done())])
         (running,) = consumer.receive(1)
         if running.message.queue == "quiet":

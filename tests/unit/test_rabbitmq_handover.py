@@ -20,11 +20,13 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.amqp import channel, link, login
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm
+from dibs.brokers.rabbitmq.amqp import connection, link, login
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Confirm
+from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.queues.batch import flight_of
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.errors import (
     AccessRefused,
@@ -39,6 +41,7 @@ from dibs.errors import (
     MessageTooLarge,
     UsageError,
 )
+from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.model.url import parse
 from dibs.outcome import Dead, Done, RetryIn
@@ -110,12 +113,13 @@ def test_a_handover_that_is_never_answered_holds_up_no_other(
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
-    publisher = broker._publisher()
-    before = publisher._channel
+    publisher = broker._producer()
+    until(lambda: publisher.journal._publisher and not publisher.journal._bytes)  # its channel stays unpatched
+    before = publisher._publisher
     with monkeypatch.context() as patch:
         patch.setattr(Publisher, "_on_confirm", lambda *_: None)  # as where a queue has no leader
         publisher.link.post(publisher._on_channel_closed, ConnectionError())
-        until(lambda: publisher._channel not in {None, before})
+        until(lambda: publisher._publisher not in {None, before})
         with short_timeout(broker, 2.0), pytest.raises(HandoverUncertain):
             broker.send([job("a")])
 
@@ -132,8 +136,9 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
-    publisher = broker._publisher()
-    before, on_confirm = publisher._channel, Publisher._on_confirm
+    publisher = broker._producer()
+    until(lambda: publisher.journal._publisher and not publisher.journal._bytes)  # its channel stays unpatched
+    before, on_confirm = publisher._publisher, Publisher._on_confirm
 
     def miss_the_first(publisher: Publisher, confirm: Confirm) -> None:
         if confirm.tag > 1:
@@ -142,10 +147,10 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     with monkeypatch.context() as patch:
         patch.setattr(Publisher, "_on_confirm", miss_the_first)  # as where a queue has lost its leader
         publisher.link.post(publisher._on_channel_closed, ConnectionError())
-        until(lambda: publisher._channel not in {None, before})
+        until(lambda: publisher._publisher not in {None, before})
     outcome = flight_of([job("a")], publisher.topology.names)
-    publisher.link.post(publisher.submit, outcome, lambda: None)
-    until(lambda: bool(publisher._awaited))
+    publisher.submit(outcome, lambda: None)
+    until(lambda: publisher._publisher and publisher._publisher.pending_count)
 
     with short_timeout(broker, 5.0), pytest.raises((BrokerBusy, HandoverUncertain)):
         for _ in range(10):
@@ -158,27 +163,27 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
 def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, seconds in {"_STALE": 0.1, "_LONGEST_STALE": 0.2, "_LAST_ANSWERS": 0.05}.items():
-        monkeypatch.setattr(f"dibs.brokers.rabbitmq.queues.producer.{name}", seconds)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._STALE", Backoff(first=0.1, limit=0.2, jitter=False))
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LAST_ANSWERS", 0.05)
     declare_small(world)
     broker = world.open()
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
-    publisher = broker._publisher()
+    publisher = broker._producer()
     outcome = flight_of([job("a")], publisher.topology.names)
     channels: set[Channel | None] = set()
     on_confirm = Publisher._on_confirm
 
     def miss(publisher: Publisher, confirm: Confirm) -> None:
-        channels.add(publisher._channel)
-        for tag in sorted(publisher._awaited):
+        channels.add(publisher.channel)
+        for tag in sorted(publisher._pending):
             is_meant = tag <= confirm.tag if confirm.is_multiple else tag == confirm.tag
-            if is_meant and (publisher._awaited[tag][0] is not outcome or len(channels) > 5):
+            if is_meant and (publisher._pending[tag][1] != (outcome, 0) or len(channels) > 5):
                 on_confirm(publisher, confirm._replace(tag=tag, is_multiple=False))
 
     monkeypatch.setattr(Publisher, "_on_confirm", miss)  # as where a queue has no leader for long
     publisher.link.post(publisher._on_channel_closed, ConnectionError())
-    publisher.link.post(publisher.submit, outcome, lambda: None)
+    publisher.submit(outcome, lambda: None)
 
     def refuse() -> bool:
         with short_timeout(broker, 0.5), contextlib.suppress(BrokerError):
@@ -202,7 +207,7 @@ def test_a_login_that_was_refused_is_tried_again_though_nobody_asks(
 
             rabbit_node._call_users("change_password", "late", "secret")
 
-            until(lambda: broker._publisher().link.trouble is None)
+            until(lambda: broker._producer().link.trouble is None)
 
 
 def test_a_message_whose_queue_was_deleted_makes_it_again(world: RabbitWorld) -> None:
@@ -233,13 +238,13 @@ def test_a_thousand_messages_are_written_in_a_few_pieces(world: RabbitWorld, mon
     broker = world.open()
     broker.send([job("a")])
     writes: list[int] = []
-    publish = Channel.publish
+    publish = Publisher.publish
 
-    def counted(channel: Channel, letters: Any, behind: bytes = b"") -> None:
+    def counted(channel: Publisher, letters: Any, behind: bytes = b"") -> None:
         writes.append(len(letters))
         publish(channel, letters, behind)
 
-    monkeypatch.setattr(Channel, "publish", counted)
+    monkeypatch.setattr(Publisher, "publish", counted)
 
     broker.send([job("a") for _ in range(1000)])
 
@@ -357,7 +362,7 @@ def test_an_unreachable_server_is_told_with_the_reason(rabbit_node, closed_port,
     url = place.format(port=rabbit_node.port, closed=closed_port)
 
     with contextlib.closing(connect(url, handover_timeout=0.5)) as broker:
-        until(lambda: reason in str(broker._publisher().link.trouble))
+        until(lambda: reason in str(broker._producer().link.trouble))
         with pytest.raises(BrokerUnavailable, match=reason) as caught:
             broker.send([job("a")])
         with pytest.raises(BrokerUnavailable, match=reason):
@@ -373,7 +378,7 @@ def test_a_limit_of_connections_is_told_and_waited_for(world: RabbitWorld, rabbi
         rabbit_node.eval('ok = rabbit_vhost_limit:set(<<"/">>, [{<<"max-connections">>, 0}], <<"tests">>).')
         try:
             sending = pool.submit(patient.send, [job("a")])
-            until(lambda: "connection limit" in str(hurried._publisher().link.trouble))
+            until(lambda: "connection limit" in str(hurried._producer().link.trouble))
             with pytest.raises(BrokerUnavailable, match=r"connection limit \(0\) is reached"):
                 hurried.send([job("a")])
             assert not sending.done()
@@ -464,7 +469,7 @@ def test_an_alarm_blocks_producers_and_not_consumers(world: RabbitWorld, rabbit_
     with rabbit_node.alarm():
         with short_timeout(broker, 1.0), pytest.raises(HandoverUncertain) as caught:
             broker.send([job("a", b"first", id="first")])  # only now does the server say that it is blocked
-        until(lambda: broker._publisher()._alarm is not None)
+        until(lambda: broker._producer()._alarm is not None)
         with short_timeout(broker, 1.0), pytest.raises(BrokerBusy, match="memory"):
             broker.send([job("a", b"second")])
         (delivery,) = receive(consumer, 1)
@@ -481,7 +486,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
     broker = world.open(handover_timeout=PATIENCE)
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a", b"before")])
-    publisher = broker._publisher()
+    publisher = broker._producer()
     wait_for_confirms(broker)
 
     with rabbit_node.alarm():
@@ -496,7 +501,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
     assert receive_nothing(consumer)
 
 
-def ids_of(publisher: Publisher) -> set[str]:
+def ids_of(publisher: Producer) -> set[str]:
     """Return what is being handed over."""
     return {letter.id for flight in tuple(publisher._flights.values()) for letter in flight.letters}
 
@@ -526,7 +531,7 @@ def test_who_is_interrupted_while_handing_over_holds_up_no_other(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(broker._publisher()._inbox, "_tell", interrupt)
+        patch.setattr(broker._producer()._inbox, "_tell", interrupt)
         with pytest.raises(KeyboardInterrupt):
             broker.send([job("a")])
 
@@ -549,8 +554,8 @@ def test_closing_ends_a_handover_that_waits(world: RabbitWorld, rabbit_node: Nod
         sending = threading.Thread(target=send, name="sender")
         sending.start()
         assert isinstance(broker, RabbitBroker)
-        publisher = broker._publisher()
-        until(lambda: bool(publisher._awaited))
+        publisher = broker._producer()
+        until(lambda: publisher._publisher and publisher._publisher.pending_count)
         broker.close()
         sending.join(PATIENCE)
 
@@ -561,7 +566,7 @@ def test_who_comes_when_the_connection_is_closed_does_not_wait(world: RabbitWorl
     broker = world.open()
     broker.send([job("a")])
     assert isinstance(broker, RabbitBroker)
-    publisher = broker._publisher()
+    publisher = broker._producer()
     broker.close()
 
     with pytest.raises(DibsError, match="is closed"):
@@ -665,7 +670,7 @@ def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
 
         with proxy.silence(), short_timeout(broker, 5.0), ThreadPoolExecutor(1) as pool:
             sending = pool.submit(broker.send, [job("a", id="one"), job("a", id="two")])
-            until(lambda: broker._publisher()._awaited or sending.done())
+            until(lambda: broker._producer()._publisher.pending_count or sending.done())
             proxy.refuse()
             proxy.cut()
             error = sending.exception(PATIENCE)
@@ -719,7 +724,7 @@ def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
         renewed = world.open()  # the limit is that of channels opened after it was set
         assert isinstance(renewed, RabbitBroker)
         assert isinstance(consumer, RabbitConsumer)
-        consumer._intake.holds.records._publisher = renewed._publisher
+        consumer._intake.holds.records._producer = renewed._producer
         consumer.settle([(held["large"], RetryIn(0.0, held["large"].message))])
         until(lambda: "can't be stored" in caplog.text)
         consumer.settle([(held["small"], RetryIn(0.0, held["small"].message))])
@@ -762,18 +767,18 @@ def test_a_dead_letter_without_a_place_holds_up_no_other_outcome(
 def test_who_gives_up_connecting_as_it_succeeds_leaves_no_connection_open(
     rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made: list[channel.Connection] = []
+    made: list[connection.Connection] = []
 
-    class Noted(channel.Connection):
+    class Noted(connection.Connection):
         def __init__(self, *arguments: Any, **named: Any) -> None:
             super().__init__(*arguments, **named)
             made.append(self)
 
-    monkeypatch.setattr(channel, "Connection", Noted)
+    monkeypatch.setattr(connection, "Connection", Noted)
 
     async def give_up() -> None:
         parameters = login.parameters(parse(rabbit_node.url), "publisher")[0]
-        connecting = asyncio.create_task(channel.connect(parameters, lambda _: None))
+        connecting = asyncio.create_task(connection.connect(parameters, lambda _: None))
         while not (made and made[0].is_open):
             await asyncio.sleep(0)
         connecting.cancel()

@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from dibs.brokers.rabbitmq.admin.browser import Haul
+from dibs.brokers.rabbitmq.admin.move_reader import Haul
 
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.amqp.channel import Channel
@@ -17,7 +17,7 @@ _NOTHING = SimpleNamespace(data=b"")
 class Endless:
     """A channel to a queue that somebody fills."""
 
-    is_open = True
+    check = staticmethod(lambda: None)
     raw = SimpleNamespace(basic_ack=lambda *_, **__: None)
 
     async def get(self, name: str) -> tuple[object, object, bytes]:
@@ -27,7 +27,9 @@ class Endless:
 
 def test_who_fills_a_queue_keeps_no_mover_there() -> None:
     haul = Haul(cast("Channel", Endless()), "a", 1)
-    haul._on_message(None, SimpleNamespace(delivery_tag=1, routing_key="a", redelivered=False), _NOTHING, b"")
+    haul._browser._on_message(
+        None, SimpleNamespace(delivery_tag=1, routing_key="a", redelivered=False), _NOTHING, b""
+    )
     batch = haul._next_batch()
     haul.is_over = True
 
@@ -41,6 +43,6 @@ def test_what_was_asked_for_stands_before_what_came_by_itself_behind_it() -> Non
 
     for tag in (1, 3, 4, 2):  # who asked for 2 is woken when 3 and 4 have been read from the socket, too
         method = SimpleNamespace(delivery_tag=tag, routing_key="a", redelivered=False)
-        haul._on_message(None, method, _NOTHING, b"")
+        haul._browser._on_message(None, method, _NOTHING, b"")
 
     assert [arrival.tag for arrival in haul._next_batch()] == [1, 2, 3, 4]

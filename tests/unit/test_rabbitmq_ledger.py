@@ -9,8 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
-from unittest.mock import Mock
+from typing import Any, TypeVar
 
 import msgspec
 import pika
@@ -19,7 +18,7 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
 from dibs.brokers.rabbitmq.ledger import reader as stream
@@ -36,13 +35,14 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Purged,
     Replayed,
 )
-from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
+from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.held import Lane
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.life import Note, Progress
+from dibs.model.backoff import Backoff
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import EVERY
 from dibs.model.url import parse
@@ -52,10 +52,6 @@ from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
-
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.ledger.notifications import Answers
-    from dibs.brokers.rabbitmq.ledger.streams import Streams
 
 _E = TypeVar("_E", bound=Entry)
 
@@ -84,14 +80,14 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
             found[:] = link.run(read, PATIENCE, "testing")
         return len(found) >= count
 
-    with closing(Link(parse(world.url), "test", Mock())) as link:
+    with closing(Link(parse(world.url), "test")) as link:
         until(are_there)
     return found
 
 
 def wait_for_confirms(broker: Broker) -> None:
     """Wait until the ledger has confirmed all that the broker has written."""
-    publisher, is_told = broker._publisher(), threading.Event()
+    publisher, is_told = broker._producer(), threading.Event()
     publisher.link.post(publisher.journal.call_when_told, is_told.set)
     assert is_told.wait(PATIENCE)
 
@@ -112,7 +108,7 @@ def is_settled(world: RabbitWorld, queue: str = "a") -> bool:
 
 def journal_of(broker: Broker) -> Journal:
     assert isinstance(broker, RabbitBroker)
-    return broker._publisher().journal
+    return broker._producer().journal
 
 
 class Calls:
@@ -123,7 +119,7 @@ class Calls:
         self.arguments: list[Any] = []
 
     def spy(
-        self, patch: pytest.MonkeyPatch, owner: type, name: str, what: Callable[..., Any] = lambda *_: None
+        self, patch: pytest.MonkeyPatch, owner: object, name: str, what: Callable[..., Any] = lambda *_: None
     ) -> None:
         """Note each call of a method, with what `what` makes of its arguments."""
         original = getattr(owner, name)
@@ -365,7 +361,7 @@ def test_threads_that_hand_over_together_share_one_wake_up_and_one_write(
     of_kind(world, Enqueued)
     monkeypatch.setattr(journal, "_COMPANY", 3600.0)
     assert isinstance(broker, RabbitBroker)
-    publisher = broker._publisher()
+    publisher = broker._producer()
     calls = Calls()
     calls.spy(monkeypatch, Connection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
     wakes: list[None] = []
@@ -393,7 +389,7 @@ def test_a_confirm_is_read_without_asking_the_socket_for_more(
     broker.send([job("a")])
     of_kind(world, Enqueued)
     assert isinstance(broker, RabbitBroker)
-    connection = broker._publisher().link._connection
+    connection = broker._producer().link._connection
     assert connection is not None
     transport = connection._transport
     refused: list[int] = []
@@ -454,7 +450,9 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
     wait_for_confirms(broker)
     calls = Calls()
     calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
-    calls.spy(monkeypatch, Journal, "_answer", lambda _, record: len(entries.decode(record.body)))
+    calls.spy(
+        monkeypatch, journal_of(broker)._publisher, "_on_answer", lambda record, _: len(entries.decode(record.body))
+    )
     calls.spy(monkeypatch, Lane, "acknowledge", lambda _, holds: len(holds))
 
     consumer.settle([(delivery, Done(b"1")) for delivery in by_id.values()])
@@ -462,7 +460,7 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
 
     assert list(zip(calls.names, calls.arguments, strict=True)) == [
         ("write", 200),
-        ("_answer", 200),
+        ("_on_answer", 200),
         ("acknowledge", 200),
     ]
 
@@ -548,16 +546,6 @@ def test_jobs_go_on_and_the_stream_is_made_again_when_it_is_deleted(world: Rabbi
     assert [entry.queue for entry in of_kind(world, Enqueued)][-1] == "b"
 
 
-def test_a_record_that_was_returned_and_is_sent_again_counts_as_sent() -> None:
-    made, record = Journal(cast("Streams", None), cast("Answers", None)), Record(b"")
-    record.is_returned = True
-    made._sent[1] = record
-
-    made._take_back()
-
-    assert not record.is_returned
-
-
 def test_jobs_go_on_during_an_alarm_and_are_recorded_behind_it(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(3)))
@@ -579,7 +567,7 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
 ) -> None:
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.2)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
-    monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
+    monkeypatch.setattr(Journal, "_answer", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(3)))
 
@@ -601,7 +589,7 @@ def test_a_record_that_a_lost_connection_left_open_is_sent_again(world: RabbitWo
         with proxy.silence("to the client"):
             sending = threading.Thread(target=lambda: broker.send([job("a", b"meanwhile")]), name="sender")
             sending.start()
-            until(lambda: bool(journal_of(broker)._sent))
+            until(lambda: bool(journal_of(broker)._publisher.pending_count))
             proxy.cut()
         sending.join(20)
 
@@ -633,20 +621,20 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard: list[Callable[[], None]] = []
-    answer = Journal._answer
     monkeypatch.setattr(outcomes, "_PATIENCE", 3600.0)
     broker = world.open()
     message = job("a")
     consumer, by_id = held(broker, message)
     wait_for_confirms(broker)
-    monkeypatch.setattr(Journal, "_answer", lambda *given, **named: heard.append(lambda: answer(*given, **named)))
+    made = journal_of(broker)
+    monkeypatch.setattr(made._publisher, "_on_answer", lambda *given: heard.append(lambda: made._answer(*given)))
     consumer.settle([(by_id[message.id], Done(b"1"))])
     until(lambda: bool(heard))
 
     break_channel(consumer)
     until(lambda: bool(consumer._intake.holds.expected._others))
     for hear in heard:
-        broker._publisher().link.post(hear)  # type: ignore[attr-defined]
+        broker._producer().link.post(hear)  # type: ignore[attr-defined]
 
     def has_come_again() -> bool:
         assert receive_nothing(consumer, within=0.05)
@@ -693,7 +681,7 @@ def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     monkeypatch.setattr(outcomes, "_PATIENCE", 0.05)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(journal, "MOST_BYTES", 5000)
-    monkeypatch.setattr(Journal, "_on_confirm", lambda *_: None)
+    monkeypatch.setattr(Journal, "_answer", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(10)))
 
@@ -955,7 +943,7 @@ def test_a_cancel_means_a_job_whose_producers_clock_is_ahead(
 def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(control, "_PAUSE", 0.05)
+    monkeypatch.setattr(control, "_BACKOFF", Backoff(first=0.05))
     broker = world.open()
     broker.pause("b")
     consumer = broker.consume(["a"], limit=1)
@@ -1036,7 +1024,7 @@ def test_a_job_is_recorded_although_declaring_the_ledger_crashes_once(world, mon
 def test_jobs_run_while_the_control_stream_is_down_and_pauses_count_when_it_is_back(world, monkeypatch, caplog):
     broker = world.open()
     broker.pause("b")
-    monkeypatch.setattr(control, "_PAUSE", 0.05)
+    monkeypatch.setattr(control, "_BACKOFF", Backoff(first=0.05))
 
     with monkeypatch.context() as patch:
         patch.setattr(control, "_CATCH_UP_TIMEOUT", 0.1)

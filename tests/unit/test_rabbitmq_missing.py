@@ -16,6 +16,7 @@ from dibs.brokers.rabbitmq.queues import subscription as feed
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.held import Lane
 from dibs.errors import BrokerError
+from dibs.model.backoff import Backoff
 from dibs.outcome import Done
 from tests.rabbit_node import Node
 from tests.waiting import job, receive, receive_nothing, until
@@ -32,7 +33,7 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
 
 @pytest.fixture(autouse=True)
 def quick_retries(monkeypatch):
-    monkeypatch.setattr(feed, "_PAUSE", 0.1)
+    monkeypatch.setattr(feed, "_BACKOFF", Backoff(first=0.1, limit=8))
 
 
 def lane(consumer: Consumer) -> Lane | None:

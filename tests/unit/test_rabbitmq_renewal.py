@@ -15,7 +15,8 @@ from pika import exceptions
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues import renewal
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn

@@ -12,10 +12,11 @@ import pika
 import pytest
 from pika.adapters.blocking_connection import BlockingChannel
 
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
-from dibs.errors import AccessRefused, BrokerError
+from dibs.errors import BrokerError
 from dibs.model.url import parse
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, until
@@ -27,19 +28,6 @@ pytestmark = pytest.mark.releases
 SMALL_SEGMENT = 50_000
 
 
-class Nobody:
-    """Owns a link and wants nothing of it."""
-
-    def on_open(self, connection: Connection) -> None:
-        """Do nothing."""
-
-    def on_lost(self, error: BaseException) -> None:
-        """Do nothing."""
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Do nothing."""
-
-
 class Stream:
     """A stream of the test's own, written by a stranger and read by ours."""
 
@@ -47,7 +35,7 @@ class Stream:
         self.name = f"s{secrets.token_hex(4)}"
         self._stranger = pika.BlockingConnection(pika.URLParameters(f"{node.url}%2f"))
         self.channel: BlockingChannel = self._stranger.channel()
-        self.link = Link(parse(node.url), "test", Nobody())
+        self.link = Link(parse(node.url), "test")
 
     def make(self, **arguments: Any) -> None:
         """Declare it."""

@@ -60,7 +60,7 @@ def test_a_silent_queue_is_not_asked_again_until_it_answers(world, monkeypatch):
 
     assert [info.name for _ in range(3) for info in broker.queues()] == ["good"] * 3
     assert len(asked) == 1
-    broker._publisher().link.post(is_back.set)
+    broker._producer().link.post(is_back.set)
     until(lambda: len(broker.queues()) == 2)
 
 

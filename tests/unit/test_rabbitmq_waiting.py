@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.ledger import replies
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _Question
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.queues.batch import Flight
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.errors import DibsError, LedgerUnavailable
 from dibs.ledger.life import Ending
 from dibs.model.message import new_id, now_ms
@@ -224,13 +224,13 @@ def test_a_job_that_ends_while_it_is_replayed_is_over(world: RabbitWorld, monkey
     broker.send([message])
     finish(world, outcome=Dead("failed", "boom", run=a_run()))
     until(lambda: len(broker.dead("a", limit=1)) == 1)
-    hand_over = Publisher.hand_over
+    hand_over = Producer.hand_over
 
-    def hand_over_to_the_quick(publisher: Publisher, flight: Flight, timeout: float) -> None:
+    def hand_over_to_the_quick(publisher: Producer, flight: Flight, timeout: float) -> None:
         hand_over(publisher, flight, timeout)
         finish(world)
 
-    monkeypatch.setattr(Publisher, "hand_over", hand_over_to_the_quick)
+    monkeypatch.setattr(Producer, "hand_over", hand_over_to_the_quick)
     broker.replay("a")
     monkeypatch.undo()
 

@@ -299,8 +299,16 @@ def test_the_short_way_writes_what_the_long_way_does(
         {"task": "t" * 256},
     ],
 )
-def test_what_says_more_than_most_jobs_goes_the_long_way(changes: dict[str, Any]) -> None:
-    assert plainform.encode(msgspec.structs.replace(a_job(), **changes), "0123-45", None) is None
+def test_what_says_more_than_most_jobs_goes_the_long_way(changes, monkeypatch) -> None:
+    monkeypatch.setattr(fields, "encode", lambda _: b"the long way")
+
+    assert wire.encode(msgspec.structs.replace(a_job(), **changes), "0123-45") == b"the long way"
+
+
+def test_every_field_of_a_message_has_a_place_on_the_wire():
+    standard = {"body", "queue", "id", "task", "content_type", "headers", "properties", "priority", "enqueued"}
+
+    assert set(Message.__struct_fields__) == standard | wire._OPTIONAL.keys()
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""`RabbitBroker`: the contract of `Broker`, put together from a publisher, consumers and the dead letters."""
+"""`RabbitBroker`: the contract of `Broker`, put together from a producer, consumers and the dead letters."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from pika import exceptions
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import request
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe, ask_each
-from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
     from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-    from dibs.brokers.rabbitmq.queues.producer import Publisher
+    from dibs.brokers.rabbitmq.queues.producer import Producer
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -75,8 +75,8 @@ class RabbitBroker:
         self._capabilities: Capabilities | None = None
         self._pid = os.getpid()
         self._lock = threading.RLock()
-        self._open_publisher: Publisher | None = None
-        self._inherited: Publisher | None = None
+        self._open_producer: Producer | None = None
+        self._inherited: Producer | None = None
         self._consumers: list[RabbitConsumer] = []
 
     @property
@@ -87,9 +87,9 @@ class RabbitBroker:
     @property
     def capabilities(self) -> Capabilities:
         """What the server can do, by its version. Connects to know it."""
-        publisher = self._publisher()
+        producer = self._producer()
         if self._capabilities is None:
-            version = publisher.link.run(capabilities.version_of, self._timeout, "being asked for its version")
+            version = producer.link.run(capabilities.version_of, self._timeout, "being asked for its version")
             self._capabilities = capabilities.of(version, has_ledger=self._has_ledger)
         return self._capabilities
 
@@ -97,9 +97,9 @@ class RabbitBroker:
         """Make these queues. See `Broker.declare`."""
         names = [queue.name for queue in queues]
         self._types.update((queue.name, queue.type) for queue in queues)
-        publisher = self._publisher()
-        publisher.link.run(
-            partial(self._declare, publisher.topology, names), self._timeout, f"declaring {', '.join(names)}"
+        producer = self._producer()
+        producer.link.run(
+            partial(self._declare, producer.topology, names), self._timeout, f"declaring {', '.join(names)}"
         )
         self._known.update(names)
 
@@ -110,13 +110,13 @@ class RabbitBroker:
         for message in messages:
             if message.headers:
                 limits.check_headers(message)
-        publisher = self._publisher()
+        producer = self._producer()
         flight = flight_of(messages, self._names, reply_to=self.reply_queue)
         self._known |= flight.queues
-        self._check_sizes(flight, publisher)
+        self._check_sizes(flight, producer)
         if self._has_ledger:
-            flight.records = enqueued_by(messages, publisher.journal.withdrawn)
-        publisher.hand_over(flight, self._timeout)
+            flight.records = enqueued_by(messages, producer.journal.withdrawn)
+        producer.hand_over(flight, self._timeout)
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""
@@ -130,7 +130,7 @@ class RabbitBroker:
 
         topology = Topology(self._names, self._types, may_declare=self._may_declare)
         streams = self._streams if self._has_ledger else None
-        intake = Intake(self._address, topology, queues, limit, self._publisher, streams)
+        intake = Intake(self._address, topology, queues, limit, self._producer, streams)
         consumer = RabbitConsumer(intake, names=self._names, handover_timeout=self._timeout)
         self._known.update(queues)
         self._consumers = [*(known for known in self._consumers if not known.is_closed), consumer]
@@ -142,12 +142,12 @@ class RabbitBroker:
         An unavailable queue is logged and left out, unless all are unavailable: then its error is raised.
         """
         wanted = sorted(self._known.union(names, [LOST]))
-        publisher = self._publisher()
-        count = partial(self._count, publisher.topology.probe, wanted)
-        counts = publisher.link.run(count, self._timeout, "counting messages")
+        producer = self._producer()
+        count = partial(self._count, producer.topology.probe, wanted)
+        counts = producer.link.run(count, self._timeout, "counting messages")
         paused: frozenset[str] = frozenset()
         if self._has_ledger:
-            paused = publisher.link.run(self._paused, self._timeout, "reading what is paused")
+            paused = producer.link.run(self._paused, self._timeout, "reading what is paused")
         return [
             QueueInfo(
                 name=queue,
@@ -278,7 +278,7 @@ class RabbitBroker:
         return RabbitSink(
             self._address,
             self._names,
-            self._publisher,
+            self._producer,
             send=self.send,
             check=self._check_sizes,
             has_ledger=self._has_ledger,
@@ -293,22 +293,22 @@ class RabbitBroker:
             consumer.close()
         if self._open_ledger is not None:
             self._open_ledger.close()
-        if self._open_publisher is not None:
-            self._open_publisher.close()
-            self._open_publisher = None
+        if self._open_producer is not None:
+            self._open_producer.close()
+            self._open_producer = None
 
-    def _publisher(self) -> Publisher:
-        """Return this process's publisher, made at its first use."""
+    def _producer(self) -> Producer:
+        """Return this process's producer, made at its first use."""
         with self._own_lock():
-            if self._open_publisher is None or not self._open_publisher.link.is_alive:
-                from dibs.brokers.rabbitmq.queues.producer import Publisher  # noqa: PLC0415
+            if self._open_producer is None or not self._open_producer.link.is_alive:
+                from dibs.brokers.rabbitmq.queues.producer import Producer  # noqa: PLC0415
 
                 patience = min(PATIENCE, self._timeout / 2)
                 topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
-                self._open_publisher = Publisher(self._address, topology, self._streams)
-                close_with(self, self._open_publisher)
-                self._following = None  # it ran on the previous publisher's thread
-            return self._open_publisher
+                self._open_producer = Producer(self._address, topology, self._streams)
+                close_with(self, self._open_producer)
+                self._following = None  # it ran on the previous producer's thread
+            return self._open_producer
 
     def _own_lock(self) -> threading.RLock:
         """Return the lock under which this process opens what it uses.
@@ -317,7 +317,7 @@ class RabbitBroker:
         """
         if os.getpid() != self._pid:
             self._pid, self._lock = os.getpid(), threading.RLock()
-            self._inherited, self._open_publisher = self._open_publisher, None  # kept: nothing of it is closed
+            self._inherited, self._open_producer = self._open_producer, None  # kept: nothing of it is closed
             self._orders = Orders(self._streams, lambda: None)
             self.reply_queue = self.reply_queue if self._reply_pid == self._pid else None
         return self._lock
@@ -326,9 +326,9 @@ class RabbitBroker:
         self.reply_queue, self._reply_pid = name, os.getpid()
 
     def _tell_ledger(self) -> None:
-        publisher = self._open_publisher
-        if publisher is not None and os.getpid() == self._pid:
-            publisher.tell_ledger()
+        producer = self._open_producer
+        if producer is not None and os.getpid() == self._pid:
+            producer.tell_ledger()
 
     def _dead_letters(self, queue: str) -> DeadLetters:
         from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters  # noqa: PLC0415
@@ -336,25 +336,22 @@ class RabbitBroker:
 
         walk = partial(Walk, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout)
         orders = self._orders if self._has_ledger else None
-        return DeadLetters(walk, self._names, self._publisher, self._record, orders, self._timeout)
+        return DeadLetters(walk, self._names, self._producer, self._record, orders, self._timeout)
 
     def _record(self, entry: Entry) -> None:
         """Have the ledger told, some time soon."""
         if self._has_ledger:
-            from dibs.brokers.rabbitmq.ledger.journal import Record  # noqa: PLC0415
-
-            publisher = self._publisher()
-            publisher.link.post(publisher.journal.write, Record(entries.encode([entry])))
+            self._producer().write_entries([entry])
 
     def _purge(self, queue: str, name: str) -> int:
-        return self._publisher().link.run(partial(_purge, name=name, queue=queue), self._timeout, f"purging {name}")
+        return self._producer().link.run(partial(_purge, name=name, queue=queue), self._timeout, f"purging {name}")
 
-    def _check_sizes(self, flight: Flight, publisher: Publisher) -> None:
+    def _check_sizes(self, flight: Flight, producer: Producer) -> None:
         """Refuse what the server would answer by closing the channel, or the connection, of everybody."""
         largest = max(flight.letters, key=lambda letter: len(letter.body))
-        limit = publisher.body_bytes or capabilities.BODY_BYTES
+        limit = producer.body_bytes or capabilities.BODY_BYTES
         if len(largest.body) > limit:
-            limit = publisher.body_bytes or self.capabilities.body_bytes
+            limit = producer.body_bytes or self.capabilities.body_bytes
         if len(largest.body) > limit:
             raise MessageTooLarge(
                 f"Message {largest.id} has {len(largest.body)} bytes; {self.location} takes at most {limit}. "
@@ -367,7 +364,7 @@ class RabbitBroker:
                 f"{self.location} is used without a ledger (ledger=off): {doing} does not work, as workers "
                 "would not read of it."
             )
-        self._publisher().order(wanted, self._timeout, doing)
+        self._producer().order(wanted, self._timeout, doing)
 
     async def _paused(self, connection: Connection) -> frozenset[str]:
         """Return the paused queues. An unavailable control stream must not keep the queues from being counted."""
@@ -419,12 +416,10 @@ class RabbitBroker:
 
 
 async def _purge(connection: Connection, name: str, queue: str) -> int:
-    channel = await Channel.open(connection)
     try:
-        purged = await channel.call(channel.raw.queue_purge, queue=name)
+        purged = await request(connection, "queue_purge", queue=name)
     except exceptions.ChannelClosedByBroker as error:
         if error.reply_code == faults.NOT_FOUND:
             raise UnknownQueue(f"There is no queue {queue!r}.") from error
         raise
-    await channel.close()
     return int(purged.message_count)

@@ -17,14 +17,14 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.admin import verbatim
+from dibs.brokers.rabbitmq.admin.browser import Browsed, Receipt, reach_queue
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Letter
-from dibs.brokers.rabbitmq.queues.topology import LEVELS, Names, release_of, splits_levels
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
+from dibs.brokers.rabbitmq.queues.topology import LEVELS, Names, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError
 from dibs.model.names import DEAD_SUFFIX
-
-#: A channel, and the tag under which it holds a message.
-Hold = tuple[Channel, int]
 
 #: The most messages of a batch, and about its largest size.
 _BATCH, _BATCH_BYTES = 500, 8 * 1024 * 1024
@@ -32,19 +32,6 @@ _BATCH, _BATCH_BYTES = 500, 8 * 1024 * 1024
 _MEMORY_BYTES = 32 * 1024 * 1024
 #: The bytes of a content header frame beside the properties.
 _FRAME_OVERHEAD = 20
-
-
-def counts_requeues(connection: Connection) -> bool:
-    """Tell whether a `basic.nack` counts towards the delivery limit. Closing a channel counts on every release."""
-    return release_of(connection) < (4, 3)
-
-
-async def requeue_all(channel: Channel, queue: str) -> None:
-    """Requeue all that a channel holds, in order, and close it."""
-    if channel.is_open and not counts_requeues(channel.connection):
-        channel.raw.basic_nack(0, multiple=True)
-        await _reach(channel, queue)
-    await channel.close()
 
 
 class Copier:
@@ -57,7 +44,7 @@ class Copier:
         self._spool = tempfile.SpooledTemporaryFile(_MEMORY_BYTES)  # noqa: SIM115 -- see `close`
         self._spool_bytes = 0
         #: The offset and size of each copy in the spool, in the order of the queue.
-        self._places: dict[Hold, tuple[int, int]] = {}
+        self._places: dict[Receipt, tuple[int, int]] = {}
         #: For each channel: the tag up to which all are acknowledged, and the acknowledged tags above it.
         self._floors: defaultdict[Channel, int] = defaultdict(int)
         self._above: defaultdict[Channel, set[int]] = defaultdict(set)
@@ -82,26 +69,26 @@ class Copier:
                 return cls(names, queue, exchange)
         raise AccessRefused(f"{why} Allow this user to write to the exchange {names.exchange!r}.")
 
-    def add(self, hold: Hold, routing_key: str, properties: bytes, body: bytes) -> None:
+    def add(self, message: Browsed) -> None:
         """Prepare the copy of a message."""
         key, bcc = self._queue, None
         if self._queue == self._names.lost_queue:  # the routing key names the queue that the message was meant for
-            key, bcc = "0." * LEVELS + routing_key.split(".", LEVELS)[-1], self._queue
-        connection = hold[0].connection
+            key, bcc = "0." * LEVELS + message.routing_key.split(".", LEVELS)[-1], self._queue
+        connection = message.channel.connection
         # RabbitMQ 4.0 to 4.2 interleave priorities differently at each reading, and paging would skip letters.
         lowers_priority = self._queue.endswith(DEAD_SUFFIX) and splits_levels(connection)
-        header = verbatim.copy_of(properties, bcc=bcc, lowers_priority=lowers_priority)
+        header = verbatim.copy_of(message.properties, bcc=bcc, lowers_priority=lowers_priority)
         if len(header) + _FRAME_OVERHEAD > connection.params.frame_max:
             return  # publishing it would close the connection
-        data = msgspec.msgpack.encode(Letter(self._exchange, key, header, body, ""))
+        data = msgspec.msgpack.encode(Letter(self._exchange, key, header, message.body))
         try:
             self._spool.write(data)
         except OSError as error:
             raise BrokerError(f"Reading {self._queue!r} needs a temporary file: {error}. Set TMPDIR.") from error
-        self._places[hold] = self._spool_bytes, len(data)
+        self._places[message.receipt] = self._spool_bytes, len(data)
         self._spool_bytes += len(data)
 
-    def discard(self, holds: Iterable[Hold]) -> None:
+    def discard(self, holds: Iterable[Receipt]) -> None:
         """Make no copies of these messages: they are acknowledged."""
         for channel, tag in holds:
             self._places.pop((channel, tag), None)
@@ -120,14 +107,13 @@ class Copier:
         if not self._places:
             return False
         channel, _tag = next(iter(self._places))
-        if not channel.is_open:  # the originals are back in the queue
-            raise channel.reason or exceptions.ChannelWrongStateError("The channel is closed.")
+        channel.check()
         letters = self._read_batch(channel)
-        stored = await _publish(channel.connection, list(letters.values()))
-        tags = [tag for tag, is_stored in zip(letters, stored, strict=True) if is_stored]
+        states = await publish_confirmed(channel.connection, list(letters.values()))
+        tags = [tag for tag, state in zip(letters, states, strict=True) if state == PublishState.STORED]
         if tags and channel.is_open:
             await self._acknowledge(channel, tags)
-        if not all(stored):
+        if len(tags) < len(letters):
             raise BrokerError(f"{self._queue!r} is full, or is not bound to the exchange {self._names.exchange!r}.")
         return True
 
@@ -149,13 +135,7 @@ class Copier:
         self.discard((channel, tag) for tag in tags)
         span = max((tag for tag in tags if tag <= self._floors[channel]), default=0)
         channel.acknowledge(span, [tag for tag in tags if tag > span])
-        await _reach(channel, self._queue)
-
-
-async def _reach(channel: Channel, queue: str) -> None:
-    """Wait until the queue has the channel's acknowledgements. It defers them, so a close could overtake them."""
-    for _ in range(2):
-        await channel.look(queue)
+        await reach_queue(channel, self._queue)
 
 
 async def _can_publish(connection: Connection, exchange: str) -> bool:
@@ -164,7 +144,7 @@ async def _can_publish(connection: Connection, exchange: str) -> bool:
     await channel.call(channel.raw.tx_select)
     answers: asyncio.Queue[bool | Exception] = asyncio.Queue()
     channel.watch(answers.put_nowait)
-    connection.add_on_connection_blocked_callback(lambda *_: answers.put_nowait(False))
+    connection.watch_alarms(lambda _: answers.put_nowait(False))
     channel.raw.basic_publish(exchange, "", b"-")
     channel.raw.tx_rollback(lambda _: answers.put_nowait(True))
     answer = await answers.get()
@@ -173,23 +153,3 @@ async def _can_publish(connection: Connection, exchange: str) -> bool:
     if answer:
         await channel.close()
     return answer
-
-
-async def _publish(connection: Connection, letters: Sequence[Letter]) -> list[bool]:
-    """Publish once, and return for each letter whether it is certainly stored."""
-    channel = await Channel.open(connection)
-    answers: asyncio.Queue[Confirm | Exception] = asyncio.Queue()
-    returned = asyncio.Event()
-    channel.watch(answers.put_nowait)
-    channel.raw.add_on_return_callback(lambda *_: returned.set())
-    await channel.confirm(answers.put_nowait)
-    channel.publish(letters)
-    stored: dict[int, bool] = {}
-    while len(stored) < len(letters):
-        answer = await answers.get()
-        if isinstance(answer, Exception):
-            raise answer
-        for tag in range(1 if answer.is_multiple else answer.tag, answer.tag + 1):
-            stored.setdefault(tag, answer.is_stored)
-    await channel.close()
-    return [stored[tag] and not returned.is_set() for tag in sorted(stored)]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
-from dibs.brokers.rabbitmq.admin.copier import Hold
+from dibs.brokers.rabbitmq.admin.browser import Receipt
 from dibs.brokers.rabbitmq.admin.deadscan import Walk
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import flight_of
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
@@ -25,7 +25,7 @@ class DeadLetters:
         self,
         walk: Callable[..., Walk],
         names: Names,
-        publisher: Callable[[], Publisher],
+        producer: Callable[[], Producer],
         record: Callable[[Entry], None],
         orders: Orders | None,
         timeout: float,
@@ -35,14 +35,14 @@ class DeadLetters:
         Args:
             walk: begins a walk along them; `deletes=` says what for.
             names: of the namespace.
-            publisher: puts back what is replayed.
+            producer: puts back what is replayed.
             record: tells the ledger.
             orders: what was cancelled; None: there is no ledger to tell.
             timeout: seconds that handing a batch over may take.
         """
         self._walk = walk
         self._names = names
-        self._publisher = publisher
+        self._producer = producer
         self._record = record
         self._orders = orders
         self._timeout = timeout
@@ -73,7 +73,7 @@ class DeadLetters:
         replayed: set[str] = set()  # a job that dies again at once is met again, and stays
         with self._walk(deletes=True) as walk:
             for batch in walk.batches():
-                chosen: dict[str, tuple[Hold, wire.Received]] = {}
+                chosen: dict[str, tuple[Receipt, wire.Received]] = {}
                 for hold, received in batch:
                     if received.message.id not in replayed and selection.fits(received.letter):
                         chosen.setdefault(received.message.id, (hold, received))
@@ -81,7 +81,7 @@ class DeadLetters:
                     at = now_ms()  # from then on they wait, and what ends belongs to their new life
                     messages = [wire.without_history(received.message, at) for _, received in chosen.values()]
                     self._revoke(messages)
-                    self._publisher().hand_over(flight_of(messages, self._names), self._timeout)
+                    self._producer().hand_over(flight_of(messages, self._names), self._timeout)
                     for queue, ids in _by_queue(received for _, received in chosen.values()):
                         self._record(Replayed(ids, queue, at))
                     walk.delete([hold for hold, _ in chosen.values()])
@@ -91,7 +91,7 @@ class DeadLetters:
     def _revoke(self, messages: Sequence[Message]) -> None:
         if self._orders is not None:
             revoke = partial(self._orders.revoke, messages=messages)
-            self._publisher().link.run(revoke, self._timeout, "looking whether somebody wanted them cancelled")
+            self._producer().link.run(revoke, self._timeout, "looking whether somebody wanted them cancelled")
 
     def drop(self, selection: Selection) -> int:
         """Delete those that are meant."""

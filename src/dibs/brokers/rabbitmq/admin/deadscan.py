@@ -11,51 +11,41 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Collection, Iterator
 from functools import partial
 from types import TracebackType
-from typing import Any, NamedTuple
 
 import msgspec
-from pika import exceptions, frame, spec
+from pika import exceptions
 
 from dibs.brokers.rabbitmq.admin import verbatim
-from dibs.brokers.rabbitmq.admin.copier import Copier, Hold, counts_requeues, requeue_all
+from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, Receipt, requeue_all
+from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, MAX_PREFETCH, Channel, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.errors import AccessRefused, BrokerBusy, BrokerError, UnknownQueue
+from dibs.brokers.rabbitmq.queues.topology import Names, counts_requeues
+from dibs.errors import BrokerBusy, BrokerError, UnknownQueue
 from dibs.model.url import Address
 from dibs.text.notices import warn
 
 #: The most letters that are handed on at a time.
 _BATCH = 500
-#: How many letters a window has at first, and at the most; and about how many bytes it may have.
-_FIRST_WINDOW, _LARGEST_WINDOW = 100, 65535
+#: How many letters a window has at first, and about how many bytes it may have.
+_FIRST_WINDOW = 100
 _WINDOW_BYTES = 16 * 1024 * 1024
 #: Windows double until they have this many letters. After that they grow by a quarter of what came: with more than
 #: 32 of them the server no longer puts letters back in order.
 _DOUBLED = 4000
 #: The same where letters are deleted.
 _DELETED = 1000
-#: How long nothing comes before we ask whether there is more.
-_QUIET = 0.05
 #: How long to wait before asking again whether another walker is done.
 _PAUSE = 0.05
-
-
-class _Arrival(NamedTuple):
-    """A letter as it came."""
-
-    hold: Hold
-    routing_key: str
-    properties: bytes
-    body: bytes
 
 
 class Walk(contextlib.AbstractContextManager["Walk"]):
@@ -83,23 +73,14 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         #: all that the channel holds. What is given back of several may change places, window by window.
         self._channels: list[Channel] = []
         self._deletes = deletes
-        #: What came and was not handed on.
-        self._arrived: deque[_Arrival] = deque()
-        #: What came in all, in letters and bytes.
-        self._count = self._bytes = 0
-        self._windows = 0
-        #: What it is to reach in this window, and whether it has.
-        self._enough = 0
-        self._is_full = asyncio.Event()
-        #: Whether the newest of them was never taken before.
-        self._is_fresh = False
+        self._browser = Browser(self._name)
         self._is_over = False
         self._nameless: Counter[str] = Counter()
         #: Digests of the letters that dibs published, by which a duplicate is recognised.
         self._seen: set[bytes] = set()
         self._has_unconfirmed_deletions = False
         self._copier: Copier | None = None
-        self._link = Link(address, "dead-letters", self)
+        self._link = Link(address, "dead-letters")
         try:
             self._link.run(self._open, timeout, self._doing)
             if may_declare:
@@ -123,19 +104,19 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
             finally:
                 self._close()
 
-    def batches(self) -> Iterator[list[tuple[Hold, wire.Received]]]:
+    def batches(self) -> Iterator[list[tuple[Receipt, wire.Received]]]:
         """Yield the letters with what is needed to delete them, oldest first, until all that were there are through.
 
         What was deleted is gone for good when this is at its end.
         """
         while batch := self._link.run(self._take, self._timeout, self._doing):
-            letters = {arrival.hold: self._decode(arrival) for arrival in batch}
+            letters = {arrival.receipt: self._decode(arrival) for arrival in batch}
             duplicates = {hold for hold, received in letters.items() if self._is_duplicate(received)}
             self.delete(duplicates)
             yield [(hold, received) for hold, received in letters.items() if hold not in duplicates]
         self._finish_deleting()
 
-    def delete(self, holds: Collection[Hold]) -> None:
+    def delete(self, holds: Collection[Receipt]) -> None:
         """Delete these letters."""
         if holds:
             self._has_unconfirmed_deletions = True
@@ -177,7 +158,7 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         self._seen.add(digest)
         return is_seen
 
-    def _decode(self, arrival: _Arrival) -> wire.Received:
+    def _decode(self, arrival: Browsed) -> wire.Received:
         data, body = arrival.properties, arrival.body
         is_lost = self._name == self._names.lost_queue  # then each has its own queue
         queue = self._names.undelayed(arrival.routing_key) if is_lost else self._queue
@@ -197,25 +178,13 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
 
     # What follows runs on the I/O thread.
 
-    def on_open(self, connection: Connection) -> None:
-        """Do nothing: a walk is not taken up again on another connection."""
-
-    def on_lost(self, error: BaseException) -> None:
-        """Do nothing: the channel tells whoever waits."""
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Do nothing: whoever waits is told."""
-
     async def _lock(self, connection: Connection) -> None:
         """Wait until no other walker is here: an exclusive queue ends with its connection, however that ends."""
         name = self._names.walk(self._queue)
         deadline = asyncio.get_running_loop().time() + self._timeout
         while True:
-            channel = await Channel.open(connection)
             try:
-                await channel.call(
-                    channel.raw.queue_declare, queue=name, exclusive=True, arguments={"x-queue-type": "classic"}
-                )
+                await request(connection, "queue_declare", queue=name, exclusive=True, arguments=CLASSIC)
             except exceptions.ChannelClosedByBroker as error:
                 if error.reply_code == faults.ACCESS_REFUSED:
                     return  # without the right to declare it goes on unguarded
@@ -237,19 +206,19 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
             self._copier = await Copier.open(connection, self._names, self._name)
         self._channels.append(await Channel.open(connection))
 
-    async def _take(self, _: Connection) -> list[_Arrival]:
-        if not self._arrived and not self._is_over:
+    async def _take(self, _: Connection) -> list[Browsed]:
+        if not self._browser.arrived and not self._is_over:
             await self._fill()
         return self._pop(_BATCH)
 
     async def _skip_arrived(self, _: Connection) -> None:
-        self._pop(len(self._arrived))
+        self._pop(len(self._browser.arrived))
 
-    def _pop(self, most: int) -> list[_Arrival]:
-        batch = [self._arrived.popleft() for _ in range(min(most, len(self._arrived)))]
+    def _pop(self, most: int) -> list[Browsed]:
+        batch = [self._browser.arrived.popleft() for _ in range(min(most, len(self._browser.arrived)))]
         if self._copier is not None:
             for arrival in batch:
-                self._copier.add(*arrival)
+                self._copier.add(arrival)
         return batch
 
     async def _may_end(self, _: Connection) -> bool:
@@ -259,10 +228,10 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         end. So whoever takes the first of that line and gives it back must have taken all of it. Copies go to the
         end of the queue, so they keep the order only if every letter is copied.
         """
-        if self._is_over or (self._is_fresh and self._copier is None):
+        if self._is_over or (self._browser.is_fresh and self._copier is None):
             return True
         await self._fill()
-        self._pop(len(self._arrived))
+        self._pop(len(self._browser.arrived))
         return False
 
     async def _fill(self) -> None:
@@ -271,97 +240,37 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         It is cancelled at once, keeping what it holds: else it would be given more when something is deleted, and,
         when the walk ends, what others gave back: that is then no longer in order.
         """
-        channel = _checked(self._channels[-1])
-        if self._deletes and self._windows:
+        browser, channel = self._browser, self._channels[-1]
+        channel.check()
+        if self._deletes and browser.consumers:
             channel = await Channel.open(channel.connection)
             self._channels.append(channel)
         window = self._next_window()
-        tag = f"{self._windows:06}"  # in this order the server puts back what each one holds
-        self._windows += 1
-        self._enough = self._count + window
-        self._is_full.clear()
-        await channel.call(channel.raw.basic_qos, prefetch_count=window)
-        await channel.call(
-            channel.raw.basic_consume,
-            queue=self._name,
-            on_message_callback=lambda _, *message: self._on_message(channel, *message),
-            consumer_tag=tag,
-        )
-        while self._count < self._enough and not self._is_over:
-            count = self._count
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._is_full.wait(), _QUIET)
-            if self._count == count and _checked(channel):
-                self._is_over = not await self._has_more(channel)
-        cancel = spec.Basic.Cancel(consumer_tag=tag, nowait=True)
-        # Not by pika's `basic_cancel`: it would give back what is still on its way.
-        channel.connection.write(frame.Method(channel.raw.channel_number, cancel).marshal())
+        enough = browser.count + window
+        await browser.subscribe(channel, window)
+        while browser.count < enough and not self._is_over:
+            if not await browser.wait(channel, enough - browser.count) and not await browser.has_more(channel):
+                self._is_over = not await browser.wait(channel, 1)  # a delivery may still come from another node
+        browser.unsubscribe(channel)
 
     def _next_window(self) -> int:
-        if not self._count:
+        count = self._browser.count
+        if not count:
             return _FIRST_WINDOW
-        most = max(_DELETED, self._count // 50) if self._deletes else max(_DOUBLED, self._count // 4)
-        fitting = _WINDOW_BYTES * self._count // self._bytes
-        return max(1, min(self._count, most, fitting, _LARGEST_WINDOW))
+        most = max(_DELETED, count // 50) if self._deletes else max(_DOUBLED, count // 4)
+        return max(1, min(count, most, self._browser.fitting(_WINDOW_BYTES), MAX_PREFETCH))
 
-    async def _has_more(self, channel: Channel) -> bool:
-        """Tell whether there is more for this consumer, though nothing came for a while.
+    async def _confirm_deletions(self, channel: Channel, _: Connection) -> None:
+        await self._browser.flush_acknowledgements(channel)
 
-        The server gives a consumer that has room all that is ready, and its count of that may lag behind: that
-        nothing is ready only `basic.get` tells for sure. It is asked last, as what it takes is no longer in order
-        when it is given back. Its answer may have passed deliveries on their way through the channel, or, in a
-        cluster, through another node.
-        """
-        count = self._count
-        declared = await channel.call(channel.raw.queue_declare, queue=self._name, passive=True)
-        if declared.message_count:
-            return True
-        got = await channel.get(self._name)
-        if got is not None:
-            self._on_message(channel, *got)
-        await _catch_up(channel)
-        await asyncio.sleep(_QUIET)
-        return self._count > count
-
-    def _on_message(self, channel: Channel, method: Any, properties: Any, body: bytes) -> None:
-        self._arrived.append(_Arrival((channel, method.delivery_tag), method.routing_key, properties.data, body))
-        self._is_fresh = not method.redelivered
-        self._count += 1
-        self._bytes += len(properties.data) + len(body) + 1
-        if self._count >= self._enough:
-            self._is_full.set()
-
-    async def _confirm_deletions(self, channel: Channel, _connection: Connection) -> None:
-        """Wait until the queue has seen all acknowledgements: closing would lose those that the channel still has.
-
-        It keeps back what goes beyond 32 that the queue has not answered for. The first answer of the queue brings
-        the others on their way; the next one comes behind them.
-        """
-        for _ in range(2):
-            got = await _checked(channel).get(self._name)
-            if got is not None:  # it died just now, and goes back at the end
-                self._on_message(channel, *got)
-            await _catch_up(channel)
-
-    async def _acknowledge(self, holds: Collection[Hold], _: Connection) -> None:
+    async def _acknowledge(self, holds: Collection[Receipt], _: Connection) -> None:
         for channel, tag in holds:
-            _checked(channel).raw.basic_ack(tag)
+            channel.check()
+            channel.raw.basic_ack(tag)
         if self._copier is not None:
             self._copier.discard(holds)
         for channel in {channel for channel, _ in holds}:
-            await _catch_up(channel)
+            await channel.round_trip()
 
     async def _requeue(self, channel: Channel, _: Connection) -> None:
         await requeue_all(channel, self._name)
-
-
-async def _catch_up(channel: Channel) -> None:
-    """Wait for an answer of the channel's own, which stands behind what it had for us or for the queue."""
-    await channel.call(channel.raw.basic_qos, prefetch_count=_FIRST_WINDOW)
-
-
-def _checked(channel: Channel) -> Channel:
-    """Return the channel, or raise what closed it: its letters are back in their queue then."""
-    if not channel.is_open:
-        raise channel.reason or exceptions.ChannelWrongStateError("The channel is closed.")
-    return channel

@@ -12,22 +12,24 @@ import os
 import re
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 import msgspec
-from pika import ConnectionParameters, exceptions
+from pika import exceptions
 
 from dibs.brokers.contract import Queue
-from dibs.brokers.rabbitmq.admin.copier import requeue_all
+from dibs.brokers.rabbitmq.admin.browser import requeue_all
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp import login
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Letter, connect
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each
+from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
-from dibs.errors import AccessRefused, BrokerUnavailable
+from dibs.errors import BrokerUnavailable
 from dibs.model.facts import Denial, Difference, Right, ServerFacts
 from dibs.model.url import Address
 
@@ -75,7 +77,7 @@ class Examination:
         Raises:
             BrokerError: the server can't be reached, or lets this login do nothing.
         """
-        link = Link(self._address, "doctor", self)
+        link = Link(self._address, "doctor")
         try:
             link.run(Channel.open, timeout, "being examined")
             return link.run(self._look, _LONGEST, "being examined")
@@ -83,15 +85,6 @@ class Examination:
             link.close()
 
     # What follows runs on the I/O thread.
-
-    def on_open(self, connection: Connection) -> None:
-        """Do nothing: `look` asks."""
-
-    def on_lost(self, error: BaseException) -> None:
-        """Do nothing: `look` is told."""
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Do nothing: `look` is told."""
 
     async def _look(self, connection: Connection) -> ServerFacts:
         names = self._names
@@ -108,7 +101,7 @@ class Examination:
         other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
         missing_levels, other_levels = await self._levels(connection, depths, unavailable)
         return ServerFacts(
-            version=str((connection.server_properties or {}).get("version", "0")),
+            version=connection.version,
             user=login.credentials(self._address)[0],
             virtual_host=self._address.path or "/",
             prefix=names.exchange.removesuffix("dibs"),
@@ -198,9 +191,8 @@ async def _check_leader(shared: Connection, name: str) -> None:
 
     Only asking for a message shows that. The server may answer by closing the connection, so this opens its own.
     """
-    closed = asyncio.Event()
     try:
-        connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
+        connection = await shared.open_another()
     except (exceptions.AMQPError, ConnectionError):
         return  # a connection limit says nothing about the queue
     try:
@@ -214,19 +206,17 @@ async def _check_leader(shared: Connection, name: str) -> None:
         if connection.is_open:
             connection.close()
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(closed.wait(), _CLOSE_TIMEOUT)
+            await asyncio.wait_for(connection.ended.wait(), _CLOSE_TIMEOUT)
         if not connection.is_closed:
             connection.abort()
 
 
 async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
     """Call a method on a channel of its own, which the server may close."""
-    channel = await Channel.open(connection)
     try:
-        await channel.call(getattr(channel.raw, method), **arguments)
+        await request(connection, method, **arguments)
     except exceptions.ChannelClosedByBroker as error:
         return _Reply(faults.code_of(error), faults.text_of(error))
-    await channel.close()
     return _Reply(0, "")
 
 
@@ -302,16 +292,12 @@ async def _alarm(connection: Connection, exchange: str) -> str | None:
     """Publish what leads nowhere, and return what the server says where it takes nothing; None: it takes it."""
     said: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
 
-    def tell(reason: str | None) -> None:
-        if not said.done():
-            said.set_result(reason)
-
-    connection.add_on_connection_blocked_callback(lambda _, frame: tell(str(frame.method.reason)))
-    channel = await Channel.open(connection)
-    channel.watch(lambda _: tell(None))  # it was refused, but taken in
-    await channel.confirm(lambda _: tell(None))
+    tell = partial(resolve, said)
+    connection.watch_alarms(tell)
+    publisher = await Publisher[None].open(connection, lambda *_: None, lambda: tell(None))
+    publisher.channel.watch(lambda _: tell(None))  # the server refused the message, so it has read it
     header = fields.encode({"app_id": "dibs"})
-    channel.publish([Letter(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b"", "")])
+    publisher.publish([(Letter(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b""), None)])
     try:
         async with asyncio.timeout(_ALARM_TIMEOUT):
             return await said

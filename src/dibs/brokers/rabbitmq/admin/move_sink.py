@@ -11,14 +11,13 @@ from functools import partial
 
 import msgspec
 
-from dibs.brokers.rabbitmq.admin.browser import exists
 from dibs.brokers.rabbitmq.admin.move_receipts import Proof
 from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.journal import Record
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import Flight, flight_of
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable, MessageTooLarge, UsageError
 from dibs.model import limits
@@ -39,10 +38,10 @@ class RabbitSink:
         self,
         address: Address,
         names: Names,
-        publisher: Callable[[], Publisher],
+        producer: Callable[[], Producer],
         *,
         send: Callable[[Sequence[Message]], None],
-        check: Callable[[Flight, Publisher], None],
+        check: Callable[[Flight, Producer], None],
         has_ledger: bool,
         timeout: float,
     ) -> None:
@@ -51,7 +50,7 @@ class RabbitSink:
         Args:
             address: of the server.
             names: of the namespace.
-            publisher: this process's.
+            producer: this process's.
             send: `Broker.send`.
             check: raises for a flight with something too large.
             has_ledger: proofs can be written.
@@ -59,7 +58,7 @@ class RabbitSink:
         """
         self._address = address
         self._names = names
-        self._publisher = publisher
+        self._producer = producer
         self._send = send
         self._check = check
         self._has_ledger = has_ledger
@@ -72,7 +71,7 @@ class RabbitSink:
             return name == self._address.masked
         if not name.startswith(f"{self._names.move()}."):
             return False  # of another namespace
-        return self._publisher().link.run(partial(exists, name=name), self._timeout, "looking for the source")
+        return self._producer().link.run(partial(exists, name=name), self._timeout, "looking for the source")
 
     def begin(self, mark: int) -> None:
         """Write the place in the ledger from which proofs are looked for."""
@@ -85,7 +84,7 @@ class RabbitSink:
         if self._has_ledger:
             search = partial(proof.search, name=self._names.ledger)
             try:
-                self._publisher().link.run(search, self._timeout, "reading the ledger")
+                self._producer().link.run(search, self._timeout, "reading the ledger")
             except BrokerUnavailable:
                 raise
             except BrokerError:
@@ -119,9 +118,9 @@ class RabbitSink:
         if pieces[0].letter is None:
             self._send([piece.message for piece in pieces])
             return
-        flight, publisher = _burials(pieces, self._names), self._publisher()
-        self._check(flight, publisher)
-        publisher.hand_over(flight, self._timeout)
+        flight, producer = _burials(pieces, self._names), self._producer()
+        self._check(flight, producer)
+        producer.hand_over(flight, self._timeout)
 
     def _refuse(self, pieces: Sequence[Piece]) -> dict[str, str]:
         """Return what is wrong with each of these that can't be published."""
@@ -131,7 +130,7 @@ class RabbitSink:
                 _check_intact(piece.message)
                 is_dead = piece.letter is not None
                 flight = _burials([piece], self._names) if is_dead else flight_of([piece.message], self._names)
-                self._check(flight, self._publisher())
+                self._check(flight, self._producer())
             except (UsageError, MessageTooLarge) as error:
                 refused[piece.id] = str(error)
         return refused
@@ -151,8 +150,7 @@ class RabbitSink:
 
     def _write(self, said: Sequence[entries.Entry]) -> None:
         if self._has_ledger:
-            publisher = self._publisher()
-            publisher.link.post(publisher.journal.write, Record(entries.encode(said)))
+            self._producer().write_entries(said)
 
 
 def _check_intact(message: Message) -> None:

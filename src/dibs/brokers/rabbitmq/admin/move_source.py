@@ -15,16 +15,19 @@ from typing import Any, TypeVar
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
-from dibs.brokers.rabbitmq.admin.browser import Arrival, Haul, exists
-from dibs.brokers.rabbitmq.admin.copier import Copier, counts_requeues
+from dibs.brokers.rabbitmq.admin.browser import Browsed
+from dibs.brokers.rabbitmq.admin.copier import Copier
+from dibs.brokers.rabbitmq.admin.move_reader import Haul
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.topology import LEVELS, LOST, Names
+from dibs.brokers.rabbitmq.queues.topology import LEVELS, LOST, Names, counts_requeues
 from dibs.errors import (
     AccessRefused,
     BrokerBusy,
@@ -40,9 +43,6 @@ from dibs.moving.ends import Piece, State, apart
 from dibs.text.notices import warn
 
 _T = TypeVar("_T")
-
-#: A record in the ledger names so many jobs at the most.
-_RECORD_JOBS = 100
 
 
 class RabbitSource:
@@ -81,10 +81,10 @@ class RabbitSource:
         self._may_declare = may_declare
         self._timeout = timeout
         self._address = address
-        self._link = Link(address, "mover", self)
+        self._link = Link(address, "mover")
         self._haul: Haul | None = None
         #: What the target refused of the current haul.
-        self._refused: list[Arrival] = []
+        self._refused: list[Browsed] = []
         self._orders = None if streams is None else Orders(streams, lambda: None)
 
     @property
@@ -185,18 +185,18 @@ class RabbitSource:
                         pieces.append(_piece(arrival, queue, is_dead=is_dead))
                 yield from apart(pieces)
             if self._refused and not is_level and counts_requeues(haul.channel.connection):
-                self._replace_refused(haul, name)  # in a delay level, a copy would wait from the start
+                self._replace_refused(name)  # in a delay level, a copy would wait from the start
         finally:
             self._refused.clear()
             with contextlib.suppress(BrokerError):  # then the server has taken back what was held
                 self._run(lambda _: haul.close())
 
-    def _replace_refused(self, haul: Haul, name: str) -> None:
+    def _replace_refused(self, name: str) -> None:
         """Replace refused messages by copies. Every round takes them again, which would use up a delivery limit."""
         try:
             with contextlib.closing(self._run(partial(Copier.open, names=self._names, queue=name))) as copier:
                 for each in self._refused:
-                    copier.add((haul.channel, each.tag), each.routing_key, each.properties, each.body)
+                    copier.add(each)
                 while self._run(copier.replace_batch):
                     pass
         except BrokerError as error:
@@ -207,7 +207,7 @@ class RabbitSource:
         if not self._may_declare:
             return False
         try:
-            self._run(partial(_declare, name=name))
+            self._run(partial(request, method="queue_declare", queue=name, exclusive=True, arguments=CLASSIC))
         except AccessRefused:
             return False
         except BrokerError as error:
@@ -221,19 +221,8 @@ class RabbitSource:
     def _run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
         return self._link.run(work, self._timeout, "moving jobs")
 
-    # What follows runs on the I/O thread.
 
-    def on_open(self, connection: Connection) -> None:
-        """Do nothing: what was held is not taken up again on another connection."""
-
-    def on_lost(self, error: BaseException) -> None:
-        """Do nothing: the channel tells whoever waits."""
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Do nothing: whoever waits is told."""
-
-
-def _piece(arrival: Arrival, queue: str, *, is_dead: bool) -> Piece:
+def _piece(arrival: Browsed, queue: str, *, is_dead: bool) -> Piece:
     nameless: list[str] = []
 
     def make_id() -> str:
@@ -260,13 +249,6 @@ def _find_flaw(headers: Mapping[str, Any]) -> str | None:
         if msgspec.json.decode(data) != value:
             return f"Header {name[:40]!r} has a number that is not finite."
     return None
-
-
-async def _declare(connection: Connection, name: str) -> None:
-    channel = await Channel.open(connection)
-    arguments = {"x-queue-type": "classic"}
-    await channel.call(channel.raw.queue_declare, queue=name, exclusive=True, arguments=arguments)
-    await channel.close()
 
 
 async def _existing(connection: Connection, names: Sequence[str]) -> list[str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+import contextlib
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 
@@ -19,3 +20,14 @@ class Chores:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def come_back(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
+    """Return a call that other threads may make, and that is run on the loop of this one."""
+    loop = asyncio.get_running_loop()
+
+    def call() -> None:
+        with contextlib.suppress(RuntimeError):  # closed meanwhile: the server has taken the deliveries back
+            loop.call_soon_threadsafe(function, *arguments)
+
+    return call

@@ -26,6 +26,12 @@ def text_of(error: BaseException | None) -> str:
     return str(error) or type(error).__name__
 
 
+def size_limit_of(error: BaseException) -> int | None:
+    """Return the server's size limit in bytes if a message that exceeds it caused the error."""
+    found = re.search(r"larger than configured max size (\d+)", text_of(error))
+    return None if found is None else int(found[1])
+
+
 def has_no_streams(error: BaseException) -> bool:
     """Tell whether the server closed a connection because it knows no streams, which no patience mends."""
     return code_of(error) == NOT_IMPLEMENTED or (

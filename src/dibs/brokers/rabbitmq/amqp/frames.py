@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import struct
 
-from dibs.brokers.rabbitmq.amqp.channel import Connection
 from dibs.brokers.rabbitmq.amqp.codec import FRAME
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 
 _METHOD, _HEADER, _BODY = 1, 2, 3
 _DELIVER = b"\x00\x3c\x00\x3c"

@@ -16,23 +16,24 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp import login
-from dibs.brokers.rabbitmq.amqp.channel import Connection, connect
+from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
 from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
+from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
 
 _log = logging.getLogger("dibs.rabbitmq")
 _T = TypeVar("_T")
 
-#: Seconds between tries to connect, after the first try of each host: doubles from the first to the second.
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 3.0
+#: The pause between attempts to connect, after each host has had its first one.
+_BACKOFF = Backoff(first=0.1, limit=3.0)
 #: How long a connection must last for the outage to be over; one that is cut at once is no better than none.
 _STEADY = 3.0
 #: Seconds before a login that was refused is tried again though nobody asks: it may be the server that was unwell.
@@ -43,26 +44,18 @@ _WAKES = 4096
 _CLOSE_TIMEOUT, _JOIN_TIMEOUT = 2.0, 3.0
 
 
-class Owner(Protocol):
-    """Who uses a link. All of it is called on the I/O thread."""
-
-    def on_open(self, connection: Connection) -> None:
-        """Take up a new connection."""
-        ...
-
-    def on_lost(self, error: BaseException) -> None:
-        """Do without the connection until the next `on_open`."""
-        ...
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Tell whoever waits that the server lets nobody in with this login."""
-        ...
-
-
 class Link:
     """A connection of one role: "publisher" or "consumer"."""
 
-    def __init__(self, address: Address, role: str, owner: Owner) -> None:
+    def __init__(
+        self,
+        address: Address,
+        role: str,
+        *,
+        on_open: Callable[[Connection], None] = lambda _: None,
+        on_lost: Callable[[BaseException], None] = lambda _: None,
+        on_refused: Callable[[AccessRefused], None] = lambda _: None,
+    ) -> None:
         """Start connecting, in the background.
 
         Raises:
@@ -72,7 +65,7 @@ class Link:
         self.location = address.masked
         #: Why there is no connection; None while there is one.
         self.trouble: BrokerError | None = BrokerUnavailable(f"{self.location} has not answered yet.")
-        self._owner = owner
+        self._on_open, self._on_lost, self._on_refused = on_open, on_lost, on_refused
         self._parameters = login.parameters(address, role)
         random.shuffle(self._parameters)  # so that the clients of a cluster spread over its nodes
         self._connection: Connection | None = None
@@ -233,13 +226,13 @@ class Link:
         """Lend the connection to the owner until it is lost."""
         self._connection, self.trouble = connection, None
         self._tell()
-        self._owner.on_open(connection)
+        self._on_open(connection)
         steady = self._loop.call_later(_STEADY, self._end_outage)
         reason = await asyncio.shield(lost)
         steady.cancel()
         self._connection = None
         self.trouble = faults.from_channel(reason, self.location, "connected")
-        self._owner.on_lost(reason)
+        self._on_lost(reason)
 
     def _end_outage(self) -> None:
         if self._failures:
@@ -253,7 +246,7 @@ class Link:
             self._refusals += 1
             self._asked.clear()
             self._tell()
-            self._owner.on_refused(trouble)
+            self._on_refused(trouble)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_REFUSED_PAUSE):
                     await self._asked.wait()
@@ -266,8 +259,7 @@ class Link:
             with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the link
                 _log.warning("No connection to RabbitMQ; trying on. error=%s", self.trouble)
         if (rounds := self._failures - len(self._parameters)) >= 0:
-            longest = min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(rounds, 10))
-            await asyncio.sleep(longest * random.uniform(0.5, 1.0))
+            await asyncio.sleep(_BACKOFF.delay_after(rounds + 1))
 
     def _tell(self) -> None:
         """Wake all that wait for news, and only them."""

@@ -14,7 +14,8 @@ from typing import Any, TypeVar
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import Channel, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.errors import BrokerError, BrokerUnavailable
 
 _T = TypeVar("_T")
@@ -42,9 +43,9 @@ class Probe:
             BrokerUnavailable: the queue is down, silent, or exclusive to another connection.
             AMQPError: the server refused the request, or the connection was lost.
         """
-        request = await self._send(connection, name, passive=True)
+        pending = await self._send(connection, name, passive=True)
         try:
-            declared = await self._wait(connection, name, request, self._patience)
+            declared = await self._wait(connection, name, pending, self._patience)
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code == faults.NOT_FOUND:
                 return None
@@ -53,35 +54,46 @@ class Probe:
 
     async def declare(self, connection: Connection, name: str, arguments: dict[str, Any]) -> None:
         """Declare a durable queue. Raises as `depth` does."""
-        request = await self._send(connection, name, durable=True, arguments=arguments)
-        await asyncio.wait([request], timeout=self._patience / 4)
-        if not request.done():
+        pending = await self._send(connection, name, durable=True, arguments=arguments)
+        await asyncio.wait([pending], timeout=self._patience / 4)
+        if not pending.done():
             # Creating a queue can be slow on a healthy server. Counting its messages is not.
             try:
                 await self.depth(connection, name)
             except BrokerUnavailable:
-                if not request.done():
+                if not pending.done():
                     raise
-        await self._wait(connection, name, request, 5 * self._patience)
+        await self._wait(connection, name, pending, 5 * self._patience)
 
     async def _send(self, connection: Connection, name: str, **options: Any) -> asyncio.Task[Any]:
         if name in self._silent:
-            request, until = self._silent[name]
-            if not request.done() and time.monotonic() < until:
+            pending, until = self._silent[name]
+            if not pending.done() and time.monotonic() < until:
                 raise _silence(name)
             del self._silent[name]
-        request = asyncio.create_task(_declare(await Channel.open(connection), name, options))
-        request.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
-        return request
+        pending = asyncio.create_task(_declare(await Channel.open(connection), name, options))
+        pending.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
+        return pending
 
-    async def _wait(self, connection: Connection, name: str, request: asyncio.Task[Any], patience: float) -> Any:
-        await asyncio.wait([request], timeout=patience)
-        if not request.done():
+    async def _wait(self, connection: Connection, name: str, pending: asyncio.Task[Any], patience: float) -> Any:
+        await asyncio.wait([pending], timeout=patience)
+        if not pending.done():
             await (await Channel.open(connection)).close()  # as many round trips as the request takes
-        if not request.done():
-            self._silent[name] = request, time.monotonic() + _REST
+        if not pending.done():
+            self._silent[name] = pending, time.monotonic() + _REST
             raise _silence(name)
-        return request.result()
+        return pending.result()
+
+
+async def exists(connection: Connection, name: str) -> bool:
+    """Tell whether a queue exists and this user may see it. Another connection's exclusive queue counts."""
+    try:
+        await request(connection, "queue_declare", queue=name, passive=True)
+    except exceptions.ChannelClosedByBroker as error:
+        if error.reply_code not in {faults.NOT_FOUND, faults.ACCESS_REFUSED, faults.LOCKED}:
+            raise
+        return faults.code_of(error) == faults.LOCKED
+    return True
 
 
 async def ask_each(queues: Iterable[str], ask: Callable[[str], Awaitable[_T]]) -> dict[str, _T | Exception]:

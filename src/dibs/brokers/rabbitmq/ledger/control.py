@@ -14,12 +14,15 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Encoded, Letter
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, Pause, Replayed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
+from dibs.model.backoff import Backoff
 from dibs.model.message import Message, is_its_own, now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -30,9 +33,11 @@ _SLACK = 60
 _CATCH_UP_TIMEOUT = 10.0
 #: How many entries may be on their way at a time, live.
 _WINDOW = 100
-#: Seconds before a stream is looked at again that is coming up, and before reading is tried again: these double from
-#: the second to the third, or to the last where a try costs the connection.
-_LOOK, _PAUSE, _LONGEST_PAUSE, _LONGEST_REST = 0.1, 2.0, 60.0, 600.0
+#: Seconds between checks of a stream that is starting.
+_LOOK = 0.1
+#: The pause before the stream is read again; the second applies if an attempt closes the connection.
+_BACKOFF = Backoff(first=2.0, limit=60.0, jitter=False)
+_COSTLY_BACKOFF = Backoff(first=2.0, limit=600.0, jitter=False)
 #: Seconds within which workers have heard what stands in the stream.
 _HEARD = 0.1
 
@@ -48,12 +53,15 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
         LedgerUnavailable: there is no such stream, or this user may not write to it.
         BrokerError: the server refused it for now.
     """
-    body = entries.encode(wanted)
+    letter = Letter(streams.names.control, "", fields.encode({"app_id": "dibs"}), entries.encode(wanted))
     for is_declared in (False, True):
         try:
             if is_declared:
                 await streams.declare(connection)
-            if await _publish(connection, streams.names.control, body):
+            (state,) = await publish_confirmed(connection, [letter])
+            if state == PublishState.REFUSED:
+                raise BrokerError(f"The stream {letter.exchange} has no leader and accepts no messages. Try again.")
+            if state == PublishState.STORED:
                 return
         except exceptions.ChannelClosedByBroker as error:
             code, text = faults.code_of(error), faults.text_of(error)
@@ -63,37 +71,6 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
                     f"to {streams.names.control}."
                 ) from error
     raise LedgerUnavailable(f"{streams.names.control} leads to no stream, and can't be made to.")
-
-
-async def _publish(connection: Connection, exchange: str, body: bytes) -> bool:
-    """Publish with a confirm, on a channel of its own. False: it leads nowhere."""
-    channel = await Channel.open(connection)
-    confirmed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-    is_returned = False
-
-    def on_return(*_: Any) -> None:
-        nonlocal is_returned
-        is_returned = True
-
-    def on_confirm(confirm: Confirm) -> None:
-        if not confirmed.done():
-            confirmed.set_result(confirm.is_stored)
-
-    def on_closed(reason: Exception) -> None:
-        if not confirmed.done():
-            confirmed.set_exception(reason)
-
-    try:
-        channel.watch(on_closed)
-        channel.raw.add_on_return_callback(on_return)
-        await channel.confirm(on_confirm)
-        channel.publish([Letter(exchange, "", fields.encode({"app_id": "dibs"}), body, "")])
-        if not await confirmed:
-            raise BrokerError(f"{exchange} takes nothing now: its stream has no leader. Try again.")
-        return not is_returned
-    finally:
-        if channel.is_open:
-            channel.raw.close()
 
 
 async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: int | None) -> int | None:  # noqa: A002
@@ -156,7 +133,7 @@ class Orders:
         #: The offset of the entry to come.
         self._next = 0
         self._is_live = False
-        self._pause = _PAUSE
+        self._retries = 0
         #: The last try cost the connection, and whether any other one would.
         self._is_costly = self._is_hopeless = False
         #: Tries in a row that cost the connection, and whether the last one got no answer.
@@ -274,7 +251,7 @@ class Orders:
             on_message_callback=lambda _, *message: self._on_message(channel, *message),
             arguments={"x-stream-offset": self._next},
         )
-        self._is_live, self._is_costly, self._pause = True, False, _PAUSE
+        self._is_live, self._is_costly, self._retries = True, False, 0
         self._crashes, self._is_down = 0, False
         self._give_up_retry()
 
@@ -287,8 +264,8 @@ class Orders:
             self._follow_soon(connection)
 
     async def _follow_later(self, connection: Connection) -> None:
-        await asyncio.sleep(self._pause)
-        self._pause = min(_LONGEST_REST if self._is_costly else _LONGEST_PAUSE, 2 * self._pause)
+        await asyncio.sleep((_COSTLY_BACKOFF if self._is_costly else _BACKOFF).delay_after(self._retries + 1))
+        self._retries += 1
         async with self._lock:
             if self._connection is connection and connection.is_open:
                 await self._follow(connection)

@@ -21,13 +21,13 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken, digest_of
 from dibs.brokers.rabbitmq.ledger.indexfile import VERSION, Claim, identity_of, path_of, remove
 from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
-from dibs.errors import AccessRefused, BrokerUnavailable, LedgerUnavailable
+from dibs.errors import BrokerUnavailable, LedgerUnavailable
 from dibs.model.url import Address
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -94,7 +94,7 @@ class Follower:
         self._damages = 0
         #: When the other one was seen to take a step, and how far it was.
         self._step = (0.0, -1)
-        self._link = Link(address, "ledger", self)
+        self._link = Link(address, "ledger", on_lost=self._on_lost)
 
     def refresh(self, on_progress: Callable[[int, int], None] | None = None) -> None:
         """Take in what stands in the ledger now. See `Ledger.refresh`."""
@@ -149,15 +149,8 @@ class Follower:
 
     # What follows runs on the I/O thread.
 
-    def on_open(self, connection: Connection) -> None:
-        """Do nothing: whoever asks begins to read."""
-
-    def on_lost(self, error: BaseException) -> None:  # noqa: ARG002 -- the protocol's
-        """Read no more. Whoever asks next begins anew where this ended."""
-        self._reader = None
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Do nothing: whoever asks is told."""
+    def _on_lost(self, _: BaseException) -> None:
+        self._reader = None  # the next refresh resumes where the index ends
 
     async def _begin(self, connection: Connection) -> tuple[int, int]:
         """Return where the stream ends now, and how far the index is."""

@@ -3,34 +3,34 @@
 To write a message costs the server as much as to take a job. So what is told of jobs that follow each other closely
 waits some ms for company, unless something is written or asked for anyway.
 
-By a channel of its own on the publisher's connection, so that nothing that befalls it befalls jobs. It never raises
+By a channel of its own on the producer's connection, so that nothing that befalls it befalls jobs. It never raises
 and never holds anybody up for long: whoever waits for a record is called when it is stored, or when that will take
-its time; the record itself is kept, within bounds, and stored later. On the publisher's I/O thread.
+its time; the record itself is kept, within bounds, and stored later. On the producer's I/O thread.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import itertools
 import logging
 import math
-import re
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
 
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Letter
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
 from dibs.brokers.rabbitmq.ledger.notifications import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
+from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -47,14 +47,14 @@ _PAUSE = 1.0
 #: How often the streams are made before anything was stored in them. A server that has just started takes seconds
 #: to bring them up.
 _TRIES = 10
-#: Seconds before a stream is tried again that cost the connection: doubles from the first to the second.
-_REST, _LONGEST_REST = 60.0, 600.0
+#: The pause before a stream that closed the connection is used again.
+_REST = Backoff(first=60.0, limit=600.0, jitter=False)
 
 
 class Record:
     """One message to the ledger."""
 
-    __slots__ = ("answers", "body", "is_returned", "number", "on_over")
+    __slots__ = ("answers", "body", "number", "on_over")
 
     def __init__(
         self, body: bytes, on_over: Callable[[], object] | None = None, answers: Sequence[Answer] = ()
@@ -71,7 +71,6 @@ class Record:
         self.answers = answers
         #: Tells it from the others of this process.
         self.number = 0
-        self.is_returned = False
 
     def release(self) -> None:
         """Let whoever waits for it go on."""
@@ -87,7 +86,7 @@ class Journal:
         self._streams = streams
         self._answers = answers
         self._connection: Connection | None = None
-        self._channel: Channel | None = None
+        self._publisher: Publisher[Record] | None = None
         self._chores = Chores()
         self._is_opening = False
         self._is_blocked = False
@@ -95,8 +94,6 @@ class Journal:
         self._is_missing = False
         #: Nor by any other one, for now or for ever: trying costs the connection.
         self._is_hopeless = False
-        #: Seconds before it is tried all the same, where that may help.
-        self._rest = _REST
         #: How often the streams were made since something was stored.
         self._declares = 0
         #: How many connections the server ended since then.
@@ -109,9 +106,6 @@ class Journal:
         self._timer: asyncio.TimerHandle | None = None
         #: Not sent, or to be sent again.
         self._waiting: deque[Record] = deque()
-        #: By their delivery tags.
-        self._sent: dict[int, Record] = {}
-        self._next_tag = self._lowest_tag = 1
         self._bytes = 0
         self._lost = 0
         #: Jobs that were taken back, those handed over last: the same message may come again.
@@ -121,7 +115,7 @@ class Journal:
 
     def on_open(self, connection: Connection) -> None:
         """Write by this connection from now on, should there be something to write."""
-        self._connection, self._channel = connection, None
+        self._connection, self._publisher = connection, None
         self._is_missing, self._is_blocked = self._is_hopeless, False
         self._declares = 0
         if self._waiting:
@@ -157,7 +151,7 @@ class Journal:
     def block(self) -> None:
         """Keep all until the server takes messages again, and nobody waiting for it."""
         self._is_blocked = True
-        for record in (*self._sent.values(), *self._waiting):
+        for record in self._unstored():
             record.release()
 
     def unblock(self) -> None:
@@ -173,8 +167,8 @@ class Journal:
 
     def _flush(self, records: Iterable[Record] = ()) -> None:
         """Take on records, and send all that can be sent now."""
-        if (frames := self._frames(records)) and self._channel is not None:
-            self._channel.connection.write(frames)
+        if (frames := self._frames(records)) and self._publisher is not None:
+            self._publisher.channel.connection.write(frames)
 
     def _frames(self, records: Iterable[Record] = ()) -> bytes:
         """Take on what waits for company, and records; return what sends all that can be sent now."""
@@ -188,7 +182,7 @@ class Journal:
             self._take(record)
         if not self._waiting:
             return b""
-        if self._channel is None or not self._channel.is_open:
+        if self._publisher is None or not self._publisher.channel.is_open:
             self._open_soon()
             return b""
         if self._is_blocked:
@@ -196,12 +190,10 @@ class Journal:
         letters = []
         exchange = self._streams.names.ledger
         for record in self._waiting:
-            self._sent[self._next_tag] = record
-            self._next_tag += 1
             header = fields.encode({"app_id": "dibs", "message_id": str(record.number)})
-            letters.append(Letter(exchange, "", header, record.body, ""))
+            letters.append((Letter(exchange, "", header, record.body), record))
         self._waiting.clear()
-        return self._channel.frames(letters)
+        return self._publisher.frames(letters)
 
     def _take(self, record: Record) -> None:
         if self._is_missing:
@@ -244,8 +236,7 @@ class Journal:
             await asyncio.sleep(pause)
             if declares and self._streams.may_declare:
                 await self._streams.declare(connection)
-            channel = await Channel.open(connection)
-            await channel.confirm(functools.partial(self._on_confirm, channel))
+            publisher = await Publisher.open(connection, self._answer, self._tell_who_asked)
         except exceptions.ChannelClosedByBroker as error:
             is_down = faults.is_down(error)
             if self._connection is connection and not is_down:
@@ -254,11 +245,13 @@ class Journal:
             if declares and faults.code_of(error) >= faults.NOT_IMPLEMENTED:
                 self._on_crash(error)
         else:
-            if self._connection is connection and channel.is_open:
-                self._use(channel)
+            if self._connection is connection and publisher.channel.is_open:
+                self._publisher = publisher
+                publisher.channel.watch(self._on_channel_closed)
+                self._flush()
         finally:
             self._is_opening = False
-        if self._waiting and self._channel is None:
+        if self._waiting and self._publisher is None:
             self._open_soon(_PAUSE if is_down else 0.0, declares=is_down)
 
     def _on_crash(self, error: Exception) -> None:
@@ -267,8 +260,7 @@ class Journal:
         if faults.has_no_streams(error):
             self._streams.absence = error
         elif self._crashes >= CRASHES:
-            asyncio.get_running_loop().call_later(self._rest, self._hope)
-            self._rest = min(2 * self._rest, _LONGEST_REST)
+            asyncio.get_running_loop().call_later(_REST.delay_after(self._crashes - CRASHES + 1), self._hope)
         else:
             return
         self._is_hopeless = True
@@ -278,62 +270,36 @@ class Journal:
         """Write again from now on: the server may have mended what was wrong with its stream."""
         self._is_hopeless = self._is_missing = False
 
-    def _use(self, channel: Channel) -> None:
-        channel.raw.add_on_return_callback(self._on_return)
-        channel.watch(self._on_channel_closed)
-        self._channel, self._next_tag, self._lowest_tag = channel, 1, 1
-        self._flush()
-
     def _miss(self, reason: str) -> None:
         """Do without a ledger, until the next connection."""
         self._is_missing = True
         self._streams.tell("What becomes of jobs is not recorded here", reason)
-        missed = (*self._sent.values(), *self._waiting)
-        self._sent.clear()
-        self._waiting.clear()
+        self._take_back()
+        missed, self._waiting = self._waiting, deque()
         self._bytes = 0
         for record in missed:
             self._pass(record)
         self._tell_who_asked()
 
-    def _on_confirm(self, channel: Channel, confirm: Confirm) -> None:
-        if channel is not self._channel:
-            return  # what it had is sent again by another one
-        for tag in range(self._lowest_tag, confirm.tag + 1) if confirm.is_multiple else (confirm.tag,):
-            record = self._sent.pop(tag, None)
-            if record is not None:
-                self._answer(record, is_stored=confirm.is_stored)
-        if confirm.is_multiple:
-            self._lowest_tag = confirm.tag + 1
-        self._tell_who_asked()
-
-    def _answer(self, record: Record, *, is_stored: bool) -> None:
-        if record.is_returned:  # the server confirms what it returned, too
-            record.is_returned = False
+    def _answer(self, record: Record, state: PublishState) -> None:
+        if state == PublishState.RETURNED:
             self._waiting.append(record)
             self._mend("it leads to no stream")
-        elif not is_stored:  # the stream has no leader now
+        elif state == PublishState.REFUSED:  # the stream has no leader now
             self._waiting.append(record)
             asyncio.get_running_loop().call_later(_PAUSE, self._flush)
         else:
-            self._declares, self._crashes, self._rest = 0, 0, _REST
+            self._declares = self._crashes = 0
             self._bytes -= len(record.body)
             if self._lost:
                 _log.warning("The ledger takes records again. lost=%d", self._lost)
                 self._lost = 0
             self._pass(record)
 
-    def _on_return(self, _channel: Any, _method: Any, properties: Any, _body: bytes) -> None:
-        number = fields.decode(properties.data).get("message_id")
-        for record in self._sent.values():
-            if str(record.number) == number:
-                record.is_returned = True
-
     def _mend(self, why: str) -> None:
         """Make the streams, and send all again by a new channel."""
-        channel, self._channel = self._channel, None
-        if channel is not None and channel.is_open:
-            self._chores.begin(_close(channel))
+        if self._publisher is not None:
+            self._chores.begin(_close(self._publisher.channel))
         self._take_back()
         self._declares += 1
         if self._declares > _TRIES:
@@ -341,43 +307,39 @@ class Journal:
         else:
             self._open_soon(0.0 if self._declares == 1 else _PAUSE, declares=True)
 
-    def _take_back(self) -> None:
-        for record in self._sent.values():
-            record.is_returned = False
-        self._waiting.extendleft(reversed(self._sent.values()))
-        self._sent.clear()
+    def _take_back(self) -> list[Record]:
+        """Stop using the channel, queue its unanswered records again, and return them."""
+        publisher, self._publisher = self._publisher, None
+        sent = [] if publisher is None else publisher.abandon()
+        self._waiting.extendleft(reversed(sent))
+        return sent
 
     def _on_channel_closed(self, reason: Exception) -> None:
-        self._channel = None
+        sent = self._take_back()
         match faults.code_of(reason):
             case faults.NOT_FOUND:
                 self._mend(faults.text_of(reason))
             case faults.ACCESS_REFUSED:
                 self._miss(faults.text_of(reason))
             case faults.PRECONDITION_FAILED:
-                self._on_too_large(faults.text_of(reason))
-            case faults.INTERNAL_ERROR if self._sent:
-                self._take_back()
+                limit = faults.size_limit_of(reason) or 0
+                for record in sent:
+                    if len(record.body) > limit:  # it would close the next channel too
+                        self._waiting.remove(record)
+                        self._lose(record)
+                self._open_soon()
+            case faults.INTERNAL_ERROR if sent:
                 self._on_crash(reason)
             case _:
-                self._take_back()
                 self._open_soon(_PAUSE)
 
-    def _on_too_large(self, text: str) -> None:
-        """Do without what this server does not take: it would close the next channel too."""
-        found = re.search(r"larger than configured max size (\d+)", text)
-        limit = int(found[1]) if found is not None else 0
-        for tag, record in tuple(self._sent.items()):
-            if len(record.body) > limit:
-                del self._sent[tag]
-                self._lose(record)
-        self._take_back()
-        self._open_soon()
+    def _unstored(self) -> list[Record]:
+        return [*(() if self._publisher is None else self._publisher.pending()), *self._waiting]
 
     def _tell_who_asked(self) -> None:
         while self._asked:
             number, on_told = self._asked[0]
-            if any(record.number < number for record in (*self._sent.values(), *self._waiting)):
+            if any(record.number < number for record in self._unstored()):
                 return
             self._asked.popleft()
             on_told()

@@ -6,11 +6,11 @@ Nothing is told of short ones, so watching costs by the second, not by the job. 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.ledger.snapshot import Running, Snapshot
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 
 #: Seconds that a run goes on before it is told of.
 _WHILE = 1.0
@@ -19,9 +19,7 @@ _WHILE = 1.0
 class Beginnings:
     """Those of one worker's runs."""
 
-    def __init__(
-        self, worker: str, held: Callable[[], Mapping[str, Message]], tell: Callable[[Sequence[Began]], None]
-    ):
+    def __init__(self, worker: str, held: Callable[[], Iterable[Delivery]], tell: Callable[[Sequence[Began]], None]):
         """Know of none.
 
         Args:
@@ -45,7 +43,8 @@ class Beginnings:
     def _look(self) -> None:
         """Tell of what has gone on for long enough by now, and look again while something has not."""
         self._timer = None
-        held, latest = self._held(), now_ms() - round(_WHILE * 1000)
+        held = {delivery.message.id: delivery.message for delivery in self._held()}
+        latest = now_ms() - round(_WHILE * 1000)
         going_on = [running for running in self._running if running.id in held]
         lasting = {_key(running): running for running in going_on if running.since <= latest}
         began = [

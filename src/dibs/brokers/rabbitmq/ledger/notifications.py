@@ -1,6 +1,6 @@
 """What is said to processes that wait: a message to the reply queue of each, sent once, and nobody sees to it.
 
-Who misses one finds what it waits for in the ledger. On the publisher's I/O thread.
+Who misses one finds what it waits for in the ledger. On the producer's I/O thread.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Letter
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -77,7 +78,7 @@ class Answers:
         letters = []
         for answer in self._waiting:
             header = fields.encode({"app_id": "dibs", "correlation_id": answer.correlation_id})
-            letters.append(Letter(self._exchange, answer.queue, header, answer.body, ""))
+            letters.append(Letter(self._exchange, answer.queue, header, answer.body))
         self._waiting.clear()
         channel.connection.write(channel.frames(letters, is_mandatory=False))
 

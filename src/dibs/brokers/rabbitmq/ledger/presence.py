@@ -20,31 +20,34 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
 from dibs.brokers.rabbitmq.ledger.notifications import Answer
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.producer import Publisher
 from dibs.ledger.snapshot import Snapshot
 
 #: Seconds before a worker tries again to be counted, where the queue for it is on a node that is down.
 _PAUSE = 0.5
 #: Seconds that a worker waits to be counted. If the queue's node is dead, the server may take a minute to say so.
 _COUNT_TIMEOUT = 3.0
-_CLASSIC = {"x-queue-type": "classic"}
 
 
 class Roll:
     """One worker's place in it."""
 
-    def __init__(self, streams: Streams, publisher: Callable[[], Publisher]) -> None:
+    def __init__(self, streams: Streams, notify: Callable[[Answer], None]) -> None:
         self._streams = streams
         self._names = streams.names
-        self._publisher = publisher
-        #: What this worker last said of itself. Set by the owner's thread.
-        self.snapshot: Snapshot | None = None
+        self._notify = notify
+        #: What this worker last said of itself.
+        self._snapshot: Snapshot | None = None
         self._connection: Connection | None = None
         #: Has it counted for as long as the connection lasts.
         self._counting: asyncio.Task[None] | None = None
+
+    def show(self, snapshot: Snapshot) -> None:
+        """Answer with this snapshot from now on. Thread-safe."""
+        self._snapshot = snapshot
 
     async def join(self, connection: Connection) -> None:
         """Answer by this connection from now on. Where that can't be, it says so, once."""
@@ -59,7 +62,7 @@ class Roll:
                 await channel.call(
                     raw.exchange_declare, exchange=self._names.roll, exchange_type="fanout", durable=True
                 )
-            await channel.call(raw.queue_declare, queue=queue, exclusive=True, arguments=_CLASSIC)
+            await channel.call(raw.queue_declare, queue=queue, exclusive=True, arguments=CLASSIC)
             await channel.call(raw.basic_consume, queue=queue, on_message_callback=self._on_call, auto_ack=True)
             await self._be_counted(connection)
             await channel.call(raw.queue_bind, queue=queue, exchange=self._names.roll, routing_key="")
@@ -96,8 +99,7 @@ class Roll:
                     self._give_up(connection, error, tried)
                     return
                 ended.set_result(error)  # its node is down, or the last of the others has just left, and it with them
-            if not tried.done():
-                tried.set_result(None)
+            resolve(tried, None)
             if await ended is not None:
                 await asyncio.sleep(_PAUSE)
 
@@ -108,32 +110,24 @@ class Roll:
             self._streams.tell("This worker is not counted among those that answer", faults.text_of(error))
 
     async def _consume_nothing(self, connection: Connection, ended: asyncio.Future[Exception | None]) -> None:
-        def end(reason: Exception | None) -> None:
-            if not ended.done():
-                ended.set_result(reason)
-
         channel = await Channel.open(connection)
         queue, declare = self._names.present, channel.raw.queue_declare
-        channel.raw.add_on_cancel_callback(lambda _: end(None))
-        await channel.call(declare, queue=queue, durable=True, auto_delete=True, arguments=_CLASSIC)
+        channel.raw.add_on_cancel_callback(lambda _: resolve(ended, None))
+        await channel.call(declare, queue=queue, durable=True, auto_delete=True, arguments=CLASSIC)
         await channel.call(channel.raw.basic_consume, queue=queue, on_message_callback=lambda *_: None, auto_ack=True)
-        channel.watch(end)
+        channel.watch(lambda reason: resolve(ended, reason))
 
     async def _make_way_back(self, connection: Connection) -> None:
         """Make the exchange that answers go by, so that who may make nothing can ask as well.
 
         Where that is not allowed, who asks and may make it does.
         """
-        channel = await Channel.open(connection)
         with contextlib.suppress(exceptions.ChannelClosedByBroker):
-            await channel.call(channel.raw.exchange_declare, exchange=self._names.reply, durable=True)
-            await channel.close()
+            await request(connection, "exchange_declare", exchange=self._names.reply, durable=True)
 
     def _on_call(self, _channel: Any, _method: Any, properties: Encoded, _body: bytes) -> None:
         asked = fields.decode(properties.data)
         queue = asked.get("reply_to", "")
         if not queue.startswith(f"{self._names.reply}."):
             return  # who has said nothing yet answers all the same, so that nobody waits for it
-        answer = Answer(queue, msgspec.json.encode(self.snapshot), asked.get("correlation_id"))
-        publisher = self._publisher()
-        publisher.link.post(publisher.answers.send, [answer])
+        self._notify(Answer(queue, msgspec.json.encode(self._snapshot), asked.get("correlation_id")))

@@ -12,7 +12,8 @@ from collections.abc import Callable
 
 from pika.exceptions import AMQPError, ChannelClosedByClient
 
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.frames import Sieve, Tap
 
 #: Where to begin: "first", behind the newest with "next", at an offset, or so long ago, by the server's clock ("90s";
@@ -29,8 +30,6 @@ _ACKNOWLEDGED_WITHIN = 1.0
 #: The server writes entries of its own that nobody is given, one for each segment: so many numbers that are left out
 #: mean nothing.
 OWN_ENTRIES = 16
-#: More than the last chunk of a stream can have, which `end_of` wants to have whole.
-_LARGEST_WINDOW = 65535
 #: The header that servers put on what they deliver from a stream, with the type of its value: a signed number of
 #: eight bytes.
 _OFFSET = b"\x0fx-stream-offsetl"
@@ -187,7 +186,7 @@ async def end_of(connection: Connection, name: str) -> int:
     Raises:
         AMQPError: there is no such stream, it may not be read, or the connection was lost.
     """
-    seen = await _glance(connection, name, "last", _LARGEST_WINDOW)
+    seen = await _glance(connection, name, "last", MAX_PREFETCH)  # the last chunk fits
     return 0 if seen is None else seen[1] + 1
 
 
@@ -217,7 +216,7 @@ async def _glance(connection: Connection, name: str, start: Start, window: int) 
     for _ in range(2):
         if not seen:
             await _consume(channel, tap, name, "next", None)
-    await _round_trip(channel)  # behind all that fits into the window
+    await channel.round_trip()  # behind all that fits into the window
     await _close(channel)
     return (min(seen), max(seen)) if seen else None
 
@@ -240,11 +239,6 @@ async def _consume(channel: Channel, tap: Tap, name: str, start: Start, window: 
         if channel.is_open:
             channel.raw.close()
         raise
-
-
-async def _round_trip(channel: Channel) -> None:
-    """Wait for an answer of the channel's own, which stands behind what it had for us."""
-    await channel.call(channel.raw.basic_qos, prefetch_count=_LARGEST_WINDOW)
 
 
 async def _close(channel: Channel) -> None:

@@ -22,7 +22,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Encoded
+from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
@@ -103,7 +104,7 @@ class Replies:
         #: During an alarm the server reads nothing more here, once something was published.
         self._is_blocked = asyncio.Event()
         self._alarm = BrokerBusy()
-        self._link = Link(address, "replies", self)
+        self._link = Link(address, "replies", on_open=self.on_open, on_lost=self.on_lost, on_refused=self.on_refused)
 
     def watch(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002 -- the API's word
         """Have a future told how a job ends that this process has handed over. Its id is of dibs' own making."""
@@ -126,11 +127,8 @@ class Replies:
     def close(self) -> None:
         """Let go of the connection. Who still waits is told that."""
         self._link.close(is_heard=not self._is_blocked.is_set())
-        for futures in self._waiting.values():  # the I/O thread has ended
-            for future in futures:
-                if future.set_running_or_notify_cancel():
-                    future.set_exception(DibsError("The broker was closed while somebody waited for a job."))
-        self._waiting.clear()
+        closed = DibsError("The broker was closed while waiting for a job's result.")
+        self._fail(self._waiting, closed)  # the I/O thread has ended
 
     # What follows runs on the I/O thread.
 
@@ -138,30 +136,27 @@ class Replies:
         """Make the queue anew: it went with the connection before. Look for what was missed."""
         self._is_set_up.clear()
         self._is_blocked.clear()
-        connection.add_on_connection_blocked_callback(lambda _, frame: self._block(str(frame.method.reason)))
-        connection.add_on_connection_unblocked_callback(lambda *_: self._is_blocked.clear())
+        connection.watch_alarms(self._block, self._is_blocked.clear)
         self._setting_up = asyncio.get_running_loop().create_task(self._set_up(connection))
         for job_id in self._waiting:
             self._lookout.look_for(job_id, since=self._lost_at)
         self._lookout.on_open(connection)
 
-    def on_lost(self, error: BaseException) -> None:  # noqa: ARG002 -- the protocol's
+    def on_lost(self, _: BaseException) -> None:
         """Count as missed what is told from now on."""
         self._lost_at, self._channel, self._since = now_ms() - self._silence, None, None
         self._lookout.on_lost()
 
     def on_refused(self, error: AccessRefused) -> None:
         """Tell all that wait."""
-        for futures in self._waiting.values():
-            for future in futures:
-                if future.set_running_or_notify_cancel():
-                    future.set_exception(error)
-        self._waiting.clear()
+        self._fail(self._waiting, error)
 
     def _on_unreadable(self, ids: Collection[str], error: BaseException) -> None:
         """Tell those that wait for these jobs, which may be over, that nobody would ever say so."""
-        why = refusal(self._link.location, self._names.ledger, error)
-        for job_id in ids:
+        self._fail(ids, refusal(self._link.location, self._names.ledger, error))
+
+    def _fail(self, ids: Collection[str], why: DibsError) -> None:
+        for job_id in tuple(ids):
             for future in self._waiting.pop(job_id, ()):
                 if future.set_running_or_notify_cancel():
                     future.set_exception(why)
@@ -173,8 +168,7 @@ class Replies:
             await _declare(connection, names.reply)
             channel = await Channel.open(connection)
             raw = channel.raw
-            arguments = {"x-queue-type": "classic"}
-            await channel.call(raw.queue_declare, queue=self._queue, exclusive=True, arguments=arguments)
+            await channel.call(raw.queue_declare, queue=self._queue, exclusive=True, arguments=CLASSIC)
             await channel.call(raw.queue_bind, queue=self._queue, exchange=names.reply, routing_key=self._queue)
             await channel.call(
                 raw.basic_consume, queue=self._queue, on_message_callback=self._on_message, auto_ack=True
@@ -323,11 +317,7 @@ class Replies:
 async def _count(connection: Connection, queue: str) -> int:
     """Return how many workers there are; 0: none, or the server can't tell, or not this user."""
     with contextlib.suppress(exceptions.AMQPError):
-        channel = await Channel.open(connection)
-        counted = await channel.look(queue)
-        if counted is not None:
-            await channel.close()
-            return int(counted.consumer_count)
+        return int((await request(connection, "queue_declare", queue=queue, passive=True)).consumer_count)
     return 0
 
 
@@ -336,13 +326,11 @@ async def _declare(connection: Connection, exchange: str) -> None:
 
     Also where nothing else may be declared: a reply queue has to be in any case.
     """
-    channel = await Channel.open(connection)
     try:
-        await channel.call(channel.raw.exchange_declare, exchange=exchange, durable=True)
+        await request(connection, "exchange_declare", exchange=exchange, durable=True)
     except exceptions.ChannelClosedByBroker as error:
         if faults.code_of(error) != faults.ACCESS_REFUSED:
             raise
-    await channel.close()
 
 
 def made_at(id: str) -> int | None:  # noqa: A002

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Replayed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at

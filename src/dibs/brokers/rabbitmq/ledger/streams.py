@@ -17,8 +17,8 @@ from collections.abc import AsyncIterator, Mapping
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
-from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rabbitmq.amqp.channel import Channel, request
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.errors import LedgerUnavailable
 from dibs.model.settings import Keeping
 
@@ -37,10 +37,25 @@ _SEGMENTS = 4
 _TURN_TIMEOUT, _TURN_INTERVAL = 3.0, 0.005
 
 
+class LedgerNames:
+    """The names of the ledger's exchanges and queues in one namespace."""
+
+    def __init__(self, prefix: str) -> None:
+        #: The two streams. Each has an exchange of the same name.
+        self.ledger = f"{prefix}dibs.ledger"
+        self.control = f"{prefix}dibs.control"
+        #: The exchange of the reply queues, and the prefix of their names.
+        self.reply = f"{prefix}dibs.reply"
+        #: The exchange for roll calls, and the prefix of the workers' queues for them.
+        self.roll = f"{prefix}dibs.roll"
+        #: An empty queue that every worker consumes, so that the server counts the workers.
+        self.present = f"{self.roll}.present"
+
+
 class Streams:
     """Those of one namespace. Shared by the connections of a process."""
 
-    def __init__(self, names: Names, keeping: Keeping, *, may_declare: bool) -> None:
+    def __init__(self, names: LedgerNames, keeping: Keeping, *, may_declare: bool) -> None:
         self.names = names
         self._keeping = keeping
         self.may_declare = may_declare
@@ -119,14 +134,11 @@ async def _refuse_other_type(connection: Connection, name: str) -> None:
     Raises:
         AMQPError: it is none, and would keep all records for ever.
     """
-    channel = await Channel.open(connection)
     try:
-        await channel.call(channel.raw.queue_declare, queue=name, durable=True, arguments=STREAM)
+        await request(connection, "queue_declare", queue=name, durable=True, arguments=STREAM)
     except exceptions.ChannelClosedByBroker as error:
         if "inequivalent arg 'x-queue-type'" in error.reply_text:
             raise
-        return
-    await channel.close()
 
 
 def refusal(location: str, name: str, error: BaseException) -> LedgerUnavailable:

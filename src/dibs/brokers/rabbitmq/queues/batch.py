@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Container, Mapping, Sequence
-from enum import IntEnum
 from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
 
 from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
 from dibs.brokers.rabbitmq.queues import wire
@@ -21,16 +20,6 @@ from dibs.model.names import DEAD_SUFFIX
 
 #: One message to the ledger tells of so many jobs, or has about so many bytes of their bodies.
 _RECORD_JOBS, _RECORD_BYTES = 100, 48 * 1024
-
-
-class State(IntEnum):
-    """What is known of a letter's last publish."""
-
-    WAITING = 0
-    SENT = 1
-    STORED = 2
-    RETURNED = 3
-    REFUSED = 4
 
 
 class Later(NamedTuple):
@@ -48,7 +37,7 @@ class Later(NamedTuple):
 
 
 class Flight:
-    """Letters that are handed over together. Only the publisher's I/O thread changes it."""
+    """Letters that are handed over together. Only the producer's I/O thread changes it."""
 
     def __init__(
         self,
@@ -94,7 +83,7 @@ class Flight:
     @property
     def is_stored(self) -> bool:
         """Whether each letter is stored for good."""
-        return self.states.count(State.STORED) == len(self.states)
+        return self.states.count(PublishState.STORED) == len(self.states)
 
     def address(self, index: int, *, splits_levels: bool) -> Letter:
         """Return a letter as it is to be published now: of its delay, waiting until now has taken its part."""
@@ -114,17 +103,11 @@ class Flight:
 
     def unstored(self) -> list[int]:
         """Return the indexes of the letters that are not known to be stored."""
-        return [index for index, state in enumerate(self.states) if state != State.STORED]
-
-    def next_pause(self, first: float, longest: float) -> float:
-        """Return how long to wait before the next try, in seconds: each time about twice as long."""
-        pause = min(longest, first * 2.0 ** min(self.failures, 10))
-        self.failures += 1
-        return pause * random.uniform(0.5, 1.0)
+        return [index for index, state in enumerate(self.states) if state != PublishState.STORED]
 
     def certainly_not_stored(self) -> list[str]:
         """Return the ids of the letters that were not stored, and can't be any more once it is over."""
-        in_doubt = {State.SENT, State.STORED}
+        in_doubt = {PublishState.SENT, PublishState.STORED}
         return [
             letter.id
             for index, (letter, state) in enumerate(zip(self.letters, self.states, strict=True))
@@ -142,7 +125,7 @@ class Flight:
         missing = self.unstored()
         why = self.error or unreachable or self.trouble
         is_partly_stored = len(missing) < len(self.letters)
-        if is_partly_stored or self.doubtful or State.SENT in self.states:
+        if is_partly_stored or self.doubtful or PublishState.SENT in self.states:
             return HandoverUncertain(
                 f"{location} did not confirm {len(missing)} of {len(self.letters)} messages"
                 f"{f': {why}' if why else f' within {timeout:g} s.'} They may or may not be stored; "

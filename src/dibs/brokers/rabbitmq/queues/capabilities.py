@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from dibs.brokers.contract import Capabilities
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP
 
 #: The largest body that every server takes; RabbitMQ before 4.0 takes more.
@@ -14,7 +14,7 @@ BODY_BYTES, _OLD_BODY_BYTES = 16 * 1024 * 1024, 128 * 1024 * 1024
 
 async def version_of(connection: Connection) -> str:
     """Return the server's version, as it says."""
-    return str((connection.server_properties or {}).get("version", "0"))
+    return connection.version
 
 
 def of(version: str, *, has_ledger: bool) -> Capabilities:

@@ -7,22 +7,20 @@ import contextlib
 import logging
 import math
 import os
-import socket
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, assert_never
 
 import msgspec
 
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
-from dibs.brokers.rabbitmq.ledger.longruns import Beginnings
 from dibs.brokers.rabbitmq.queues.held import Hold, Record
 from dibs.brokers.rabbitmq.queues.receiver import Intake
 from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.queues.wire import Burial
-from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, DibsError, ReceiptLost
+from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, Message, now_ms
@@ -54,29 +52,20 @@ class RabbitConsumer:
         """
         self._intake = intake
         self._timeout = handover_timeout
-        self._has_ledger = intake.orders is not None
+        self._has_ledger = intake.has_ledger
         self._reply_prefix = f"{names.reply}."
         self._pid = os.getpid()
-        self._worker = f"{socket.gethostname()}:{self._pid}"
-        self._beginnings = Beginnings(self._worker, intake.holds.messages, intake.write)
+        self._worker = intake.worker
+        self._mailbox = intake.mailbox
         self.is_closed = False
-        if not self._is_established() or intake.error is not None:
-            error = intake.error or intake.link.trouble
+        if not intake.wait_established(handover_timeout) or self._mailbox.error is not None:
+            error = self._mailbox.error or intake.link.trouble
             self.close()
             raise error or BrokerUnavailable(f"{intake.link.location} gave no answer within {handover_timeout:g} s.")
 
-    def _is_established(self) -> bool:
-        """Wait for the line. What was paused and cancelled is read first, which may take longer than the timeout."""
-        orders, place = self._intake.orders, 0
-        while not self._intake.is_established.wait(self._timeout):
-            if orders is None or orders.place == place:
-                return False
-            place = orders.place
-        return True
-
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do."""
-        return self._intake.bell.read_end
+        return self._mailbox.read_end
 
     def timeout(self) -> float | None:
         """Return None: the I/O thread keeps the time."""
@@ -85,26 +74,7 @@ class RabbitConsumer:
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
         self._check_process()
-        intake = self._intake
-        with intake.bell.lock:
-            intake.bell.hush()
-            if intake.error is not None:
-                if isinstance(intake.error, AccessRefused):
-                    intake.link.post(intake.link.ask)
-                raise intake.error
-            deliveries = [intake.arrived.popleft()[1] for _ in range(min(limit, len(intake.arrived)))]
-            intake.holds.taken.update((delivery.receipt, delivery) for delivery in deliveries)
-            if intake.orders is not None and intake.orders.cancels:
-                means = intake.orders.means
-                meant = {delivery.receipt: delivery for delivery in deliveries if means(delivery.message)}
-                intake.holds.cancelled |= meant
-            intake.room = room = limit - len(deliveries)
-            is_short = intake.can_widen
-        if room > 0 and is_short:
-            intake.link.post(intake.want, room)
-        elif deliveries and intake.may_starve:
-            intake.link.post(intake.on_filled)
-        return deliveries
+        return self._intake.receive(limit)
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes. See `Consumer.settle`.
@@ -113,21 +83,17 @@ class RabbitConsumer:
         between makes two of it, never none (P2). The outcome of what is lost is kept until it comes again.
         """
         self._check_process()
-        holds = self._intake.holds
         held: list[tuple[Hold, Message, Outcome]] = []
         refused: list[Delivery] = []
         lost_runs: list[tuple[Delivery, Note]] = []
-        with self._intake.bell.lock:
-            for delivery, outcome in outcomes:
-                hold = delivery.receipt
-                is_lost = holds.lost.pop(hold, None) is not None
-                if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
-                    lost_runs.append((delivery, Note(interrupted=outcome.run)))
-                holds.cancelled.pop(hold, None)
-                if holds.taken.pop(hold, None) is None or (is_lost and hold.key is None):
-                    refused.append(delivery)
-                else:
-                    held.append((hold, delivery.message, outcome))
+        removed = self._mailbox.remove([delivery.receipt for delivery, _ in outcomes])
+        for (delivery, outcome), (is_accepted, is_lost) in zip(outcomes, removed, strict=True):
+            if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
+                lost_runs.append((delivery, Note(interrupted=outcome.run)))
+            if is_accepted:
+                held.append((delivery.receipt, delivery.message, outcome))
+            else:
+                refused.append(delivery)
         if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
             self.note(lost_runs)
         if held:
@@ -159,10 +125,7 @@ class RabbitConsumer:
                         ]
                 case _:
                     assert_never(outcome)
-        self._intake.link.post(self._intake.holds.settle, done, records, released)
-        if released:  # room for others, which may have to be asked for: their subscriptions may have ended meanwhile
-            with self._intake.bell.lock:
-                self._intake.bell.ring()
+        self._intake.settle(done, records, released)
 
     def _reply_to(self, message: Message) -> str | None:
         """Return the queue where somebody waits for what becomes of a message, if there is one of dibs' own."""
@@ -171,13 +134,11 @@ class RabbitConsumer:
 
     def lost(self) -> Sequence[Delivery]:
         """Return what the owner has and the server has taken back. See `Consumer.lost`."""
-        with self._intake.bell.lock:
-            return tuple(self._intake.holds.lost.values())
+        return self._mailbox.lost()
 
     def cancelled(self) -> Sequence[Delivery]:
         """Return what the owner has and somebody has asked to be cancelled. See `Consumer.cancelled`."""
-        with self._intake.bell.lock:
-            return tuple(self._intake.holds.cancelled.values())
+        return self._mailbox.cancelled()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Have the ledger show how far running jobs are. See `Consumer.note`."""
@@ -188,9 +149,7 @@ class RabbitConsumer:
 
     def show(self, snapshot: Snapshot) -> None:
         """Have others see how this worker is, should they ask, and the ledger what has been running for long."""
-        if self._intake.roll is not None:
-            self._intake.roll.snapshot = snapshot
-            self._intake.link.post(self._beginnings.see, snapshot)
+        self._intake.show(snapshot)
 
     def keep_open(self) -> Sequence[int]:
         """Return nothing: the connection alone tells the server who lives."""
@@ -207,7 +166,7 @@ class RabbitConsumer:
             self._finish(patience or (lambda: math.inf))
             self._run(intake.give_back, _GIVE_BACK_TIMEOUT, "giving deliveries back")
         intake.link.close()
-        intake.bell.close()
+        self._mailbox.close()
 
     def _finish(self, patience: Callable[[], float]) -> None:
         """Wait until the outcomes on their way are stored: in an alarm the server takes none until it is over."""

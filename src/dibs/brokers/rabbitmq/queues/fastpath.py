@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from dibs.model.message import DEFAULT_KEEP, Message, is_its_own
+from dibs.model.message import Message, is_its_own
 
 _CONTENT_TYPE = "application/json"
 #: The flags (content type, headers, delivery mode, priority, message id, timestamp, type, app id; and a second form
@@ -57,16 +57,6 @@ def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
         or message.task is None
         or message.content_type != _CONTENT_TYPE
         or message.enqueued is None
-        or message.attempt != 1
-        or message.crashes
-        or message.is_suspect
-        or message.returns
-        or message.is_private
-        or message.keep != DEFAULT_KEEP
-        or message.due is not None
-        or message.expires is not None
-        or message.unknown_since is not None
-        or message.error is not None
         or not 0 <= message.priority <= _SHORT
         or message.enqueued < 0
     ):

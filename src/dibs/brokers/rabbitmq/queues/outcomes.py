@@ -11,13 +11,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
+from dibs.brokers.rabbitmq.amqp.background import come_back
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.journal import Record
 from dibs.brokers.rabbitmq.ledger.notifications import Answer
 from dibs.brokers.rabbitmq.queues.held import Hold
-from dibs.brokers.rabbitmq.queues.producer import Publisher
-from dibs.brokers.rabbitmq.queues.republisher import come_back
+from dibs.brokers.rabbitmq.queues.producer import Producer
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -34,18 +34,18 @@ class Outcomes:
 
     def __init__(
         self,
-        publisher: Callable[[], Publisher],
+        producer: Callable[[], Producer],
         on_recorded: Callable[[Sequence[Hold]], None],
         count_held: Callable[[], int],
     ) -> None:
         """Begin with nothing.
 
         Args:
-            publisher: writes the records.
+            producer: writes the records.
             on_recorded: is called with what is recorded, or is let go of without that.
             count_held: tells how many messages the server waits for.
         """
-        self._publisher = publisher
+        self._producer = producer
         self._on_recorded = on_recorded
         self._count_held = count_held
         #: Sends what has ended, after a moment; and the time before which nothing is sent that is not urgent.
@@ -103,17 +103,17 @@ class Outcomes:
     def _flush(self) -> None:
         holds = list(self._pending)
         self._pending.clear()
-        publisher = self._publisher()
+        producer = self._producer()
         for part, body in _split(holds):
-            self._send(publisher, part, body)
+            self._send(producer, part, body)
 
-    def _send(self, publisher: Publisher, holds: Sequence[Hold], body: bytes) -> None:
+    def _send(self, producer: Producer, holds: Sequence[Hold], body: bytes) -> None:
         self._count += 1
         self._underway.update(holds)
         loop = asyncio.get_running_loop()
         timer = loop.call_later(0.0 if self._is_stuck else _PATIENCE, self._lose_patience, holds)
         record = Record(body, come_back(self._on_over, holds, timer), _answers_of(holds))
-        publisher.link.post(publisher.journal.write, record)
+        producer.write_record(record)
 
     def _on_over(self, holds: Sequence[Hold], timer: asyncio.TimerHandle) -> None:
         timer.cancel()

@@ -9,29 +9,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import re
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Confirm, Connection, Letter
+from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.ledger import control
+from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.journal import Journal
-from dibs.brokers.rabbitmq.ledger.notifications import Answers
+from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
+from dibs.brokers.rabbitmq.ledger.notifications import Answer, Answers
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.batch import Flight, State
+from dibs.brokers.rabbitmq.queues.batch import Flight
 from dibs.brokers.rabbitmq.queues.inbox import Inbox
 from dibs.brokers.rabbitmq.queues.topology import Topology, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
+from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
 
@@ -39,10 +39,10 @@ from dibs.process.closing import close_at_exit
 _WINDOW, _WINDOW_BYTES = 2000, 16 * 1024 * 1024
 #: How many messages of a flight are published before it is the next one's turn.
 _TURN = 100
-#: Seconds before what failed is tried again: doubles from the first to the second.
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 2.0
-#: Seconds after which a refusal may be the channel's fault, so that a new one is tried: at first, and at the most.
-_STALE, _LONGEST_STALE = 1.0, 30.0
+#: The pause before a failed batch is published again.
+_BACKOFF = Backoff(first=0.05, limit=2.0)
+#: The age from which a channel is replaced after a refusal, which may be the channel's fault.
+_STALE = Backoff(first=1.0, factor=10.0, limit=30.0, jitter=False)
 #: Seconds that all wait for the last answers on such a channel.
 _LAST_ANSWERS = 10.0
 #: How long the I/O thread may take to say what became of a flight that the caller gives up.
@@ -51,33 +51,34 @@ _RECALL_TIMEOUT = 1.0
 _JOURNAL_TIMEOUT = 2.0
 
 
-class Publisher:
+class Producer:
     """The publishing side of a broker: one link, one channel in confirm mode, shared by all threads."""
 
     def __init__(self, address: Address, topology: Topology, streams: Streams) -> None:
         self.topology = topology
         self._streams = streams
         #: What is said to those who wait for outcomes, and what goes to the ledger.
-        self.answers = Answers(topology.names.reply)
-        self.journal = Journal(streams, self.answers)
+        self._answers = Answers(topology.names.reply)
+        self.journal = Journal(streams, self._answers)
         #: Flights that are not over, by their nonce.
         self._flights: dict[str, Flight] = {}
         self._ready: deque[tuple[Flight, deque[int]]] = deque()
-        self._awaited: dict[int, tuple[Flight, int]] = {}
-        self._channel: Channel | None = None
-        #: The channel is to be replaced when all that was sent on it is answered; when it was opened; for how many
-        #: seconds it is kept in any case.
-        self._is_stale, self._opened, self._stale_after = False, 0.0, _STALE
+        #: Its tokens are a batch and an index into it.
+        self._publisher: Publisher[tuple[Flight, int]] | None = None
+        #: Whether to replace the channel once all its messages are answered, and when it was opened.
+        self._is_stale, self._opened = False, 0.0
+        #: How many channels in a row were closed with answers missing.
+        self._abandoned = 0
         #: Why the server takes nothing now; None: it does.
         self._alarm: BrokerBusy | None = None
-        #: Delivery tags of this channel: the next one, and the lowest that may be unanswered.
-        self._next_tag = self._lowest_tag = 1
         self._window_bytes = 0
         self._splits_levels = False
         self._chores = Chores()
         #: The largest body that the server takes, once it has said so.
         self.body_bytes: int | None = None
-        self.link = Link(address, "publisher", self)
+        self.link = Link(
+            address, "publisher", on_open=self.on_open, on_lost=self._on_channel_closed, on_refused=self.on_refused
+        )
         self._inbox = Inbox(self.link.waker(self._take_in))
         close_at_exit(self)  # before the link's own, which would not wait for the ledger
 
@@ -96,10 +97,41 @@ class Publisher:
             has_landed = self.link.block(landed.acquire, timeout)
         finally:
             if not has_landed:  # the time is up, or something like Ctrl-C has ended the wait
-                self.link.post(self._recall, flight, recalled := threading.Event())
+                self.link.post(self._time_out, flight, recalled := threading.Event())
                 self.link.block(recalled.wait, _RECALL_TIMEOUT)
         if not flight.is_stored:
             raise flight.failure(self.link.location, timeout, self.link.trouble or self._alarm)
+
+    def submit(self, flight: Flight, on_over: Callable[[], object]) -> None:
+        """Start publishing a batch. The I/O thread calls `on_over` when it is stored or has failed for good."""
+        self.link.post(self._submit, flight, on_over)
+
+    def recall(self, flight: Flight) -> None:
+        """Stop publishing a batch. Messages that were already sent may still be stored."""
+        with contextlib.suppress(DibsError):  # a closed producer publishes nothing anyway
+            self.link.post(self._recall, flight)
+
+    def recall_unsent(self, flight: Flight, on_recalled: Callable[[], None]) -> None:
+        """Recall a batch and call `on_recalled`, unless the batch has ended or waits for a confirm."""
+
+        def recall() -> None:
+            if not flight.is_over and PublishState.SENT not in flight.states:
+                self._recall(flight)
+                on_recalled()
+
+        self.link.post(recall)
+
+    def write_entries(self, written: Sequence[Entry]) -> None:
+        """Write entries to the ledger, without waiting."""
+        self.write_record(Record(entries.encode(written)))
+
+    def write_record(self, record: Record) -> None:
+        """Write a record to the ledger, without waiting."""
+        self.link.post(self.journal.write, record)
+
+    def notify(self, answer: Answer) -> None:
+        """Send a message to a reply queue, without waiting."""
+        self.link.post(self._answers.send, [answer])
 
     def order(self, wanted: Sequence[Entry], timeout: float, doing: str) -> None:
         """Store entries for all workers to heed, trying again while connections are lost: they do no harm twice.
@@ -147,8 +179,7 @@ class Publisher:
             self._accept(flight, on_over)
         self._pump()
 
-    def submit(self, flight: Flight, on_over: Callable[[], object]) -> None:
-        """Begin to hand a flight over. `on_over` is called when all is stored, or more tries make no sense."""
+    def _submit(self, flight: Flight, on_over: Callable[[], object]) -> None:
         self._accept(flight, on_over)
         self._pump()
 
@@ -163,30 +194,23 @@ class Publisher:
         self.link.ask()
         self._advance(flight)
 
-    def recall(self, flight: Flight) -> None:
-        """Stop trying. What was sent may still be stored."""
+    def _recall(self, flight: Flight) -> None:
         self._flights.pop(flight.nonce, None)
         flight.is_over = True
-        if flight.unanswered:  # and may never be answered, as where a queue has no leader: nobody is to wait for that
-            for tag in [tag for tag, (each, _) in self._awaited.items() if each is flight]:
-                self._answer(tag, State.SENT)
+        if flight.unanswered and self._publisher is not None:  # a queue without a leader may never answer
+            for token in self._publisher.abandon(lambda token: token[0] is flight):
+                self._answer(token, PublishState.SENT)
 
     def on_open(self, connection: Connection) -> None:
         """Open the confirm channel of a new connection, and send what waits."""
         self.topology.forget()
         self._splits_levels = splits_levels(connection)
         self.body_bytes = self._alarm = None
-        self._stale_after = _STALE
-        connection.add_on_connection_blocked_callback(lambda _, frame: self._block(str(frame.method.reason)))
-        connection.add_on_connection_unblocked_callback(lambda *_: self._unblock())
-        self.answers.on_open(connection)
+        self._abandoned = 0
+        connection.watch_alarms(self._block, self._unblock)
+        self._answers.on_open(connection)
         self.journal.on_open(connection)
         self._chores.begin(self._open_channel(connection, 0))
-
-    def on_lost(self, error: BaseException) -> None:
-        """Count what is unanswered as in doubt: the next connection sends it again."""
-        if self._channel is not None:
-            self._on_channel_closed(error)
 
     def on_refused(self, error: AccessRefused) -> None:
         """Fail all that waits: no patience mends a wrong password."""
@@ -196,16 +220,13 @@ class Publisher:
     async def _open_channel(self, connection: Connection, pause: float) -> None:
         await asyncio.sleep(pause)
         try:
-            channel = await Channel.open(connection)
-            await channel.confirm(self._on_confirm)
+            publisher = await Publisher.open(connection, self._answer, self._pump)
         except exceptions.AMQPError:
             if connection.is_open:  # else the next one opens its own
-                self._chores.begin(self._open_channel(connection, _LONGEST_PAUSE))
+                self._chores.begin(self._open_channel(connection, _BACKOFF.limit))
             return
-        channel.raw.add_on_return_callback(self._on_return)
-        self._next_tag = self._lowest_tag = 1
-        self._channel, self._is_stale, self._opened = channel, False, asyncio.get_running_loop().time()
-        channel.watch(self._on_channel_closed)
+        self._publisher, self._is_stale, self._opened = publisher, False, asyncio.get_running_loop().time()
+        publisher.channel.watch(self._on_channel_closed)
         for flight in tuple(self._flights.values()):
             if not flight.is_mended:
                 self._advance(flight)
@@ -213,7 +234,7 @@ class Publisher:
 
     def _advance(self, flight: Flight) -> None:
         """Have what of a flight is not stored sent by the next `_pump`; declare first what it needs."""
-        if self._channel is None or flight.is_over:
+        if self._publisher is None or flight.is_over:
             return  # `_open_channel` comes back to it
         if not self.topology.has(flight.queues, flight.levels):
             self._begin_to_mend(flight, 0.0)
@@ -224,17 +245,18 @@ class Publisher:
 
     def _pump(self) -> None:
         """Publish as much as the window has room for."""
-        channel, ready = self._channel, self._ready
-        if channel is None or not channel.is_open:
+        publisher, ready = self._publisher, self._ready
+        if publisher is None or not publisher.channel.is_open:
             return
         if self._is_stale:
-            if not self._awaited:
-                self._stale_after = _STALE
-                channel.raw.close()  # `_on_channel_closed` opens the next one
+            if not publisher.pending_count:
+                self._abandoned = 0
+                publisher.channel.raw.close()  # `_on_channel_closed` opens the next one
             return
-        letters: list[Letter] = []
+        room = _WINDOW - publisher.pending_count
+        letters: list[tuple[Letter, tuple[Flight, int]]] = []
         records: list[bytes] = []
-        while ready and len(self._awaited) < _WINDOW and self._window_bytes < _WINDOW_BYTES:
+        while ready and len(letters) < room and self._window_bytes < _WINDOW_BYTES:
             flight, todo = ready[0]
             if flight.is_over or not todo:
                 ready.popleft()
@@ -243,44 +265,24 @@ class Publisher:
             else:
                 index = todo.popleft()
                 letter = flight.address(index, splits_levels=self._splits_levels)
-                flight.states[index] = State.SENT
-                self._awaited[self._next_tag] = flight, index
-                self._next_tag += 1
+                flight.states[index] = PublishState.SENT
                 self._window_bytes += len(letter.body)
-                letters.append(letter)
+                letters.append((letter, (flight, index)))
                 if flight.records and (record := flight.records.pop(index, None)) is not None:
                     flight.is_told = True
                     records.append(record)
                 if len(letters) % _TURN == 0:
                     ready.rotate(-1)  # so that a large flight lets small ones pass
         if letters:
-            channel.publish(letters, self.journal.announce(records) if records else b"")
+            publisher.publish(letters, self.journal.announce(records) if records else b"")
 
-    def _on_confirm(self, confirm: Confirm) -> None:
-        state = State.STORED if confirm.is_stored else State.REFUSED
-        for tag in range(self._lowest_tag, confirm.tag + 1) if confirm.is_multiple else (confirm.tag,):
-            self._answer(tag, state)
-        if confirm.is_multiple:
-            self._lowest_tag = confirm.tag + 1
-        self._pump()
-
-    def _answer(self, tag: int, state: State) -> None:
-        entry = self._awaited.pop(tag, None)
-        if entry is None:
-            return  # answered on its own before a "multiple" that spans it
-        flight, index = entry
+    def _answer(self, token: tuple[Flight, int], state: PublishState) -> None:
+        flight, index = token
         self._window_bytes -= len(flight.letters[index].body)
-        if flight.states[index] != State.RETURNED:  # the server confirms what it returned, too
-            flight.states[index] = state
+        flight.states[index] = state
         flight.unanswered -= 1
         if not flight.unanswered:
             self._land(flight)
-
-    def _on_return(self, _channel: Any, _method: Any, properties: Any, _body: bytes) -> None:
-        put = fields.decode(properties.data)["headers"]["dibs-put"]
-        nonce, _, index = put.rpartition("-")
-        if nonce in self._flights:
-            self._flights[nonce].states[int(index)] = State.RETURNED
 
     def _land(self, flight: Flight) -> None:
         """End a round in which each letter was answered for."""
@@ -289,7 +291,7 @@ class Publisher:
         if flight.is_stored:
             self._finish(flight)
             return
-        if State.RETURNED in flight.states:
+        if PublishState.RETURNED in flight.states:
             text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(flight.queues))}."
             flight.trouble = BrokerError(text)
             # Delay levels that an older version of dibs declared have no queues for high priorities.
@@ -305,20 +307,20 @@ class Publisher:
                 f"{self.link.location} refused messages for now: a queue is full or has no leader."
             )
             # RabbitMQ 3.10 asks the node that led a quorum queue when the channel first published to it, dead or not.
-            if asyncio.get_running_loop().time() - self._opened > self._stale_after:
+            if asyncio.get_running_loop().time() - self._opened > _STALE.delay_after(self._abandoned + 1):
                 self._replace_channel()
-        self._begin_to_mend(flight, flight.next_pause(_FIRST_PAUSE, _LONGEST_PAUSE))
+        self._begin_to_mend(flight, _next_pause(flight))
 
     def _replace_channel(self) -> None:
         if not self._is_stale:
             self._is_stale = True
-            asyncio.get_running_loop().call_later(_LAST_ANSWERS, self._give_up, self._channel)
+            asyncio.get_running_loop().call_later(_LAST_ANSWERS, self._give_up, self._publisher)
 
-    def _give_up(self, channel: Channel | None) -> None:
+    def _give_up(self, publisher: Publisher[tuple[Flight, int]] | None) -> None:
         """Replace a stale channel without its last answers: a queue without a leader gives none, and others wait."""
-        if channel is not None and channel is self._channel and channel.is_open:
-            self._stale_after = min(10 * self._stale_after, _LONGEST_STALE)  # what is sent again may be there twice
-            channel.raw.close()
+        if publisher is not None and publisher is self._publisher and publisher.channel.is_open:
+            self._abandoned += 1  # what is sent again may be there twice
+            publisher.channel.raw.close()
 
     def _begin_to_mend(self, flight: Flight, pause: float) -> None:
         flight.is_mended = True  # so that a new channel leaves it to the task
@@ -328,9 +330,9 @@ class Publisher:
         """Wait, declare what a flight needs, and send it."""
         try:
             await asyncio.sleep(pause)
-            channel = self._channel
-            if channel is not None and not flight.is_over:
-                await self.topology.ensure(channel.connection, flight.queues, flight.levels)
+            publisher = self._publisher
+            if publisher is not None and not flight.is_over:
+                await self.topology.ensure(publisher.channel.connection, flight.queues, flight.levels)
         except (exceptions.AMQPError, DibsError) as error:
             doing = f"declaring {', '.join(sorted(flight.queues))}"
             trouble = error if isinstance(error, DibsError) else faults.from_channel(error, self.link.location, doing)
@@ -338,7 +340,7 @@ class Publisher:
                 self._fail(flight, trouble)
                 return
             flight.trouble = trouble
-            await asyncio.sleep(flight.next_pause(_FIRST_PAUSE, _LONGEST_PAUSE))
+            await asyncio.sleep(_next_pause(flight))
         finally:
             flight.is_mended = False
         self._advance(flight)
@@ -346,29 +348,30 @@ class Publisher:
 
     def _on_channel_closed(self, reason: BaseException) -> None:
         """Take back what is unanswered, and open the next channel if the connection lives."""
-        channel, self._channel = self._channel, None
+        publisher, self._publisher = self._publisher, None
+        if publisher is None:
+            return
         text, code = faults.text_of(reason), faults.code_of(reason)
-        limit = re.search(r"larger than configured max size (\d+)", text)
+        limit = faults.size_limit_of(reason)
         if limit is not None:
-            self.body_bytes = int(limit[1])
+            self.body_bytes = limit
         hit: set[Flight] = set()
-        for flight, index in self._awaited.values():
+        for flight, index in publisher.abandon():
             letter = flight.letters[index]
             is_refused = code in {faults.ACCESS_REFUSED, faults.NOT_FOUND} and f"'{letter.exchange}'" in text
-            if is_refused or (limit is not None and len(letter.body) > int(limit[1])):
+            if is_refused or (limit is not None and len(letter.body) > limit):
                 hit.add(flight)  # not stored, and in no doubt: the server refused this very publish
             else:
                 flight.doubtful.add(index)
-            flight.states[index] = State.WAITING
-        self._awaited.clear()
+            flight.states[index] = PublishState.WAITING
         self._ready.clear()
         self._window_bytes = 0
         for flight in hit:
             self._on_hit(flight, code, reason)
-        if channel is not None and channel.connection.is_open:
+        if publisher.channel.connection.is_open:
             if code:  # else it was closed by us
                 self.topology.forget()
-            self._chores.begin(self._open_channel(channel.connection, _FIRST_PAUSE if code else 0.0))
+            self._chores.begin(self._open_channel(publisher.channel.connection, _BACKOFF.first if code else 0.0))
 
     def _on_hit(self, flight: Flight, code: int, reason: BaseException) -> None:
         if code == faults.PRECONDITION_FAILED:
@@ -388,7 +391,7 @@ class Publisher:
 
     def _finish(self, flight: Flight) -> None:
         flight.on_over()  # first: somebody waits for it
-        self.recall(flight)
+        self._recall(flight)
 
     def _block(self, reason: str) -> None:
         self._alarm = BrokerBusy(
@@ -401,8 +404,13 @@ class Publisher:
         self.journal.unblock()
         self._pump()
 
-    def _recall(self, flight: Flight, recalled: threading.Event) -> None:
+    def _time_out(self, flight: Flight, recalled: threading.Event) -> None:
         self._take_in()  # who was interrupted may not have told of it, and others count on that
         self._withdraw(flight)
-        self.recall(flight)
+        self._recall(flight)
         recalled.set()
+
+
+def _next_pause(flight: Flight) -> float:
+    flight.failures += 1
+    return _BACKOFF.delay_after(flight.failures)

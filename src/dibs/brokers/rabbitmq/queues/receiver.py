@@ -9,34 +9,35 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import os
+import socket
 import threading
-import time
-from collections import deque
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Connection
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.deliveries import Arrival
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import Orders
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.journal import Record
+from dibs.brokers.rabbitmq.ledger.longruns import Beginnings
 from dibs.brokers.rabbitmq.ledger.presence import Roll
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.fairness import HOARD_LIMIT, Turns
-from dibs.brokers.rabbitmq.queues.held import Hold, Lane, key_of
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.held import Hold, Lane, Record, key_of
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.requeues import add_earlier
 from dibs.brokers.rabbitmq.queues.settlement import Holds
 from dibs.brokers.rabbitmq.queues.subscription import Feed, serve_apart
-from dibs.brokers.rabbitmq.queues.topology import Topology, release_of
-from dibs.brokers.rabbitmq.queues.wakeup import Bell
+from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
-from dibs.model.message import Delivery
+from dibs.ledger.snapshot import Snapshot
+from dibs.model.message import Delivery, Message
 from dibs.model.url import Address
 
 #: Seconds that a stopping consumer waits for its subscriptions to end. An unavailable queue does not answer.
@@ -45,8 +46,6 @@ _STOP_TIMEOUT = 2.0
 _TRIALS = 16
 #: Channels of a connection that are left for the ledger, the roll call and renewals.
 _SPARE_CHANNELS = 8
-#: The largest prefetch that AMQP can say.
-_MOST = 65535
 
 
 class Intake:
@@ -58,7 +57,7 @@ class Intake:
         topology: Topology,
         queues: Sequence[str],
         limit: int,
-        publisher: Callable[[], Publisher],
+        producer: Callable[[], Producer],
         streams: Streams | None,
     ) -> None:
         """Connect, in the background.
@@ -68,57 +67,76 @@ class Intake:
             topology: of this connection.
             queues: what is consumed.
             limit: the most that the owner holds.
-            publisher: what is to be stored goes by it.
+            producer: what is to be stored goes by it.
             streams: of the ledger; None: there is to be none.
         """
         self.queues = tuple(queues)
-        self.limit = min(limit, _MOST)
+        self.limit = min(limit, MAX_PREFETCH)
         self._location = address.masked  # the link's thread runs before the link is ours
         self._topology = topology
-        self._publisher = publisher
+        self._producer = producer
         self._chores = Chores()
         self._feeds = {queue: Feed(queue, topology, self) for queue in queues}
         #: Feeds that have neither opened a channel nor failed yet.
         self._starting = set(self._feeds.values())
-        self._turns = Turns(self._unfilled_room, lambda feed: feed.widen(self.capacity))
+        self._turns = Turns(lambda: self.mailbox.unfilled_room(self.limit), lambda feed: feed.widen(self.capacity))
         self.trials = asyncio.Semaphore(_TRIALS)
         self._extra_connections: list[asyncio.Task[None]] = []
         self._is_stopped = False
         self._hoard_timer: asyncio.TimerHandle | None = None
-        self.bell = Bell()
-        self.holds = Holds(topology.names, publisher, self.bell, memory=self.limit * len(self.queues))
-        self._renewal = Renewal(topology, self.holds, publisher, address.masked)
-        #: What was paused and cancelled, and where workers are asked how they are.
+        self.has_ledger = streams is not None
+        self.worker = f"{socket.gethostname()}:{os.getpid()}"
         self.orders = None if streams is None else Orders(streams, self._on_orders)
-        self.roll = None if streams is None else Roll(streams, publisher)
-
-        # Behind the bell's lock:
-        #: What has arrived and was not taken by the owner, with the time.
-        self.arrived: deque[tuple[float, Delivery]] = deque()
-        #: How many deliveries each queue may have on its way here.
+        self.mailbox: Mailbox = Mailbox(self.orders)
+        self.holds = Holds(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
+        self._renewal = Renewal(topology, self.holds, producer, address.masked)
+        self.roll = None if streams is None else Roll(streams, lambda answer: producer().notify(answer))
+        self._beginnings = Beginnings(self.worker, lambda: self.mailbox.taken().values(), self.write)
+        #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
         self.capacity: int = 0
-        #: How many more deliveries the owner could have taken when it last asked.
-        self.room = 0
-        #: What stands in the way and is not mended by waiting.
-        self.error: DibsError | None = None
+        self._is_established = threading.Event()
+        self.link = Link(address, "consumer", on_open=self.on_open, on_lost=self.on_lost, on_refused=self._tell)
 
-        self.is_established = threading.Event()
-        self.link = Link(address, "consumer", self)
+    def wait_established(self, timeout: float) -> bool:
+        """Wait until every queue is ready or has failed. Progress in the control stream extends the timeout."""
+        place = 0
+        while not self._is_established.wait(timeout):
+            if self.orders is None or self.orders.place == place:
+                return False
+            place = self.orders.place
+        return True
 
-    @property
-    def can_widen(self) -> bool:
-        """Whether `want` may have an effect. On any thread."""
-        return self.capacity < self.limit or bool(self._turns.waiting)
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries, and subscribe for more if the worker has room left."""
+        try:
+            deliveries = self.mailbox.take(limit)
+        except AccessRefused:
+            self.link.post(self.link.ask)
+            raise
+        room = limit - len(deliveries)
+        if room > 0 and (self.capacity < self.limit or self._turns.waiting):
+            self.link.post(self.want, room)
+        elif deliveries and (not self.capacity or self._turns.waiting):  # a queue may have no subscription
+            self.link.post(self.on_filled)
+        return deliveries
 
-    @property
-    def may_starve(self) -> bool:
-        """Whether a queue may be without a subscription until the owner has room. On any thread."""
-        return not self.capacity or bool(self._turns.waiting)
+    def settle(
+        self, done: Sequence[Hold], records: Sequence[tuple[Hold, Record]], released: Sequence[tuple[Hold, Message]]
+    ) -> None:
+        """Pass outcomes to the I/O thread. See `Holds.settle`."""
+        self.link.post(self.holds.settle, done, records, released)
+        if released:  # the worker must report its new room: the subscriptions may have ended
+            self.mailbox.wake()
+
+    def show(self, snapshot: Snapshot) -> None:
+        """Use this snapshot to answer roll calls and to record long runs."""
+        if self.roll is not None:
+            self.roll.show(snapshot)
+            self.link.post(self._beginnings.see, snapshot)
 
     def write(self, noted: Sequence[Entry]) -> None:
-        """Have entries written to the ledger, some time soon. On any thread."""
-        publisher = self._publisher()
-        publisher.link.post(publisher.journal.write, Record(entries.encode(noted)))
+        """Write entries to the ledger, without waiting."""
+        self._producer().write_entries(noted)
 
     # What follows runs on the I/O thread.
 
@@ -127,15 +145,10 @@ class Intake:
         self._topology.forget()
         self._chores.begin(self._establish(connection))
 
-    def on_lost(self, error: BaseException) -> None:
+    def on_lost(self, _: BaseException) -> None:
         """End the extra connections too. Each channel reports its own loss."""
-        del error
         while self._extra_connections:
             self._extra_connections.pop().cancel()
-
-    def on_refused(self, error: AccessRefused) -> None:
-        """Tell the owner that nobody is let in with this login."""
-        self._tell(error)
 
     def want(self, room: int) -> None:
         """Subscribe for as many more deliveries as the owner has room for and none are on their way."""
@@ -168,11 +181,7 @@ class Intake:
                 for _queue in self._feeds:
                     await unsubscribed.acquire()
         await self._renewal.stop()
-        with self.bell.lock:
-            held = [*self.holds.taken.values(), *(delivery for _, delivery in self.arrived)]
-            self.arrived.clear()
-            self.holds.taken.clear()
-        self.holds.give_back((delivery.receipt, delivery.message) for delivery in held)
+        self.holds.give_back((delivery.receipt, delivery.message) for delivery in self.mailbox.clear())
 
     async def finish(self, _: Connection) -> None:
         """Wait until the outcomes that are on their way are stored."""
@@ -189,10 +198,9 @@ class Intake:
 
     def on_ready(self, feed: Feed) -> None:
         """Subscribe for the running jobs that were lost: they are at the front of their queue."""
-        with self.bell.lock:
-            lost = sum(delivery.message.queue == feed.queue for delivery in self.holds.lost.values())
-            self.capacity = 0  # the owner reports its room again
-            self.bell.ring()
+        lost = sum(delivery.message.queue == feed.queue for delivery in self.mailbox.lost())
+        self.capacity = 0
+        self.mailbox.wake()
         feed.widen(min(lost, self.limit))
         self.on_health(feed)
 
@@ -204,8 +212,7 @@ class Intake:
 
     def on_arrivals(self, feed: Feed, lane: Lane, batch: Sequence[Arrival]) -> None:
         """Pass a batch of deliveries to the owner, and wake it once."""
-        now = time.monotonic()
-        arrived: list[tuple[float, Delivery]] = []
+        arrived: list[Delivery] = []
         for queue, subscription, tag, is_redelivered, properties, body in batch:
             received = wire.decode(properties, body, queue, redelivered=is_redelivered)
             message, returns = received.message, received.returns
@@ -216,20 +223,18 @@ class Intake:
             lane.take(hold, tag)
             if received.is_again or message.returns:
                 message, returns = add_earlier(hold, message, self.holds.returns.arrive(hold, returns))
-            arrived.append((now, Delivery(message=message, receipt=hold, returns=returns)))
+            arrived.append(Delivery(message=message, receipt=hold, returns=returns))
         if feed.is_paused or lane is not feed.lane:
-            unwanted = [(delivery.receipt, delivery.message) for _, delivery in arrived]
+            unwanted = [(delivery.receipt, delivery.message) for delivery in arrived]
             feed.after_cancel(functools.partial(self.holds.give_back, unwanted))
         elif arrived:
-            with self.bell.lock:
-                self.arrived.extend(arrived)
-                self.bell.ring()
+            self.mailbox.put(arrived)
             if self._hoard_timer is None:
                 self._hoard_timer = asyncio.get_running_loop().call_later(HOARD_LIMIT, self._check_hoard)
 
     def on_closed(self, lane: Lane, reason: Exception) -> bool:
-        """Forget the deliveries of a closed channel that the owner has not taken. See `Receiver.on_closed`."""
-        untaken = self._withdraw(lambda delivery: delivery.receipt.lane is lane)
+        """Forget the deliveries of a closed channel that the owner has not taken. See `Subscriber.on_closed`."""
+        untaken = self.mailbox.withdraw(lambda delivery: delivery.receipt.lane is lane)
         self.holds.lose(lane, {delivery.receipt for delivery in untaken})
         return self._renewal.learn(reason, is_lease=False)
 
@@ -241,10 +246,8 @@ class Intake:
                     feed.widen(capacity)
 
     def _tell(self, error: DibsError | None) -> None:
-        with self.bell.lock:
-            self.error = error
-            self.is_established.set()
-            self.bell.ring()
+        self.mailbox.set_error(error)
+        self._is_established.set()
 
     async def _establish(self, connection: Connection) -> None:
         """Read the pauses and start the feeds; the owner then says how much room it has."""
@@ -253,7 +256,7 @@ class Intake:
             self._on_orders()
         if not connection.is_open:
             return
-        self.holds.returns.counts_requeues = release_of(connection) < (4, 3)
+        self.holds.returns.counts_requeues = counts_requeues(connection)
         self._renewal.begin(connection)
         feeds = list(self._feeds.values())
         share = max(1, (connection.params.channel_max - _SPARE_CHANNELS) // 2)  # a declare may need two channels
@@ -277,24 +280,19 @@ class Intake:
             error = faults.from_channel(error, self._location, f"consuming from {feed.queue}")
         return None if isinstance(error, BrokerUnavailable) else error
 
-    def _unfilled_room(self) -> int:
-        with self.bell.lock:
-            return min(self.room, self.limit) - len(self.arrived)
-
     def _check_hoard(self) -> None:
         """Give back what the owner has left lying: it has no room, and another worker may be idle.
 
         The subscriptions end with it, else the same messages would come straight back.
         """
         self._hoard_timer = None
-        with self.bell.lock:
-            if not self.arrived:
-                return
-            if (rest := self.arrived[0][0] + HOARD_LIMIT - time.monotonic()) > 0:
-                self._hoard_timer = asyncio.get_running_loop().call_later(rest, self._check_hoard)
-                return
-            self.capacity = self.room = 0
-            unserved = [self._feeds[delivery.message.queue] for _, delivery in self.arrived]
+        rest, overdue = self.mailbox.check_overdue(HOARD_LIMIT)
+        if rest:
+            self._hoard_timer = asyncio.get_running_loop().call_later(rest, self._check_hoard)
+        if not overdue:
+            return
+        self.capacity = 0
+        unserved = [self._feeds[delivery.message.queue] for delivery in overdue]
         # A queue whose job is running would deliver its next one out of turn.
         served = [feed for feed in self._feeds.values() if feed.lane is not None and feed.lane.open]
         for feed in dict.fromkeys(unserved + served):
@@ -304,27 +302,19 @@ class Intake:
 
     def _requeue_surplus(self, feed: Feed) -> None:
         """Requeue the deliveries of cancelled subscriptions that the owner has not taken."""
-        surplus = self._withdraw(
+        surplus = self.mailbox.withdraw(
             lambda delivery: (
                 delivery.message.queue == feed.queue and delivery.receipt.subscription != feed.subscription
             )
         )
         self.holds.give_back((delivery.receipt, delivery.message) for delivery in surplus)
-        with self.bell.lock:
-            self.bell.ring()  # the owner may have room by now
-
-    def _withdraw(self, is_meant: Callable[[Delivery], bool]) -> list[Delivery]:
-        """Remove deliveries from `arrived` and return them."""
-        with self.bell.lock:
-            meant = [delivery for _, delivery in self.arrived if is_meant(delivery)]
-            self.arrived = deque(entry for entry in self.arrived if not is_meant(entry[1]))
-        return meant
+        self.mailbox.wake()  # the worker may have room by now
 
     def _on_orders(self) -> None:
         """Heed what others ask for: jobs that are to be cancelled, queues that are paused or resumed."""
         if self.orders is None or self._is_stopped:
             return
-        self.holds.call_off(self.orders.means)
+        self.mailbox.mark_cancelled()
         paused = self.orders.paused
         for queue, feed in self._feeds.items():
             if feed.is_paused == (queue in paused):

@@ -13,7 +13,6 @@ unacknowledged message on.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import logging
 import os
@@ -25,16 +24,16 @@ from typing import Any
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, Encoded, Letter
+from dibs.brokers.rabbitmq.amqp.background import come_back
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import Flight
 from dibs.brokers.rabbitmq.queues.held import Hold, Lane, key_of
-from dibs.brokers.rabbitmq.queues.producer import Publisher
-from dibs.brokers.rabbitmq.queues.republisher import come_back
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.requeues import copy_of
 from dibs.brokers.rabbitmq.queues.settlement import Holds
-from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology, release_of
-from dibs.errors import DibsError
+from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology
 from dibs.model.message import Message
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -59,11 +58,11 @@ _EXPIRES = 7 * 86_400_000
 class Renewal:
     """Of what one consumer holds. On its I/O thread."""
 
-    def __init__(self, topology: Topology, holds: Holds, publisher: Callable[[], Publisher], location: str) -> None:
+    def __init__(self, topology: Topology, holds: Holds, producer: Callable[[], Producer], location: str) -> None:
         self.interval = _INTERVAL
         self._topology = topology
         self._holds = holds
-        self._publisher = publisher
+        self._producer = producer
         self._location = location
         self._name = os.urandom(6).hex()
         self._connection: Connection | None = None
@@ -90,7 +89,7 @@ class Renewal:
         self._connection = connection
         if _is_old(connection):
             self._is_needed_again = True
-        if release_of(connection) < (4, 3):
+        if connection.release < (4, 3):
             self._is_needed = True
         self._is_refused = False
         self._look_again()
@@ -257,8 +256,8 @@ class Renewal:
 
     async def _hand_over(self, flight: Flight, are_here: asyncio.Event) -> None:
         """Publish copies, and wait until they are here, if they can be stored."""
-        publisher, landed = self._publisher(), asyncio.Event()
-        publisher.link.post(publisher.submit, flight, come_back(landed.set))
+        producer, landed = self._producer(), asyncio.Event()
+        producer.submit(flight, come_back(landed.set))
         try:
             async with asyncio.timeout(_COPY_TIMEOUT):
                 await landed.wait()
@@ -267,8 +266,7 @@ class Renewal:
         except TimeoutError:
             pass  # the caller sees what is missing
         finally:
-            with contextlib.suppress(DibsError):  # a closed publisher publishes nothing anyway
-                publisher.link.post(publisher.recall, flight)
+            producer.recall(flight)
 
     def _on_lane_closed(self, lane: Lane, reason: Exception) -> None:
         """Expect what was held by a lease: it goes back by itself, and comes again."""
@@ -297,4 +295,4 @@ class Renewal:
 
 def _is_old(connection: Connection) -> bool:
     """Tell whether the server ignores the consumer timeout that a queue is declared with."""
-    return release_of(connection) < (3, 12)
+    return connection.release < (3, 12)

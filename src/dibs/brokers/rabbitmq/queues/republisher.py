@@ -1,26 +1,25 @@
 """Outcomes that are published before their delivery is let go of (P2): retries, dead letters, returns of suspects.
 
-All of it on the consumer's I/O thread, save what the publisher's calls.
+All of it on the consumer's I/O thread, save what the producer's calls.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any
 
-from dibs.brokers.rabbitmq.queues.batch import Flight, State
+from dibs.brokers.rabbitmq.amqp.background import come_back
+from dibs.brokers.rabbitmq.queues.batch import Flight
 from dibs.brokers.rabbitmq.queues.held import Hold
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.errors import DibsError
+from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: Seconds before a refused record is tried again: doubles from the first to the second.
-_PAUSE, _LONGEST_PAUSE = 1.0, 60.0
+#: The pause before a refused message is published again.
+_BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
 _PATIENCE = 2.0
 
@@ -31,12 +30,12 @@ class Records:
     def __init__(
         self,
         names: Names,
-        publisher: Callable[[], Publisher],
+        producer: Callable[[], Producer],
         on_stored: Callable[[Hold], None],
         on_skipped: Callable[[Hold], None],
     ) -> None:
         self._names = names
-        self._publisher = publisher
+        self._producer = producer
         self._on_stored = on_stored
         #: Is called for an optional record that cannot be published.
         self._on_skipped = on_skipped
@@ -44,8 +43,8 @@ class Records:
         self._waiting: set[Hold] = set()
         #: Those of them that were refused, with how often.
         self._refused: dict[Hold, int] = {}
-        #: With the publisher.
-        self._underway: dict[Hold, tuple[Publisher, Flight]] = {}
+        #: With the producer.
+        self._underway: dict[Hold, tuple[Producer, Flight]] = {}
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
@@ -59,16 +58,16 @@ class Records:
         self._is_idle.clear()
         if hold in self._underway or hold.record is None:
             return  # it was sent before its channel was lost, and the answer is still to come
-        publisher, flight = self._publisher(), hold.record.flight(self._names)
-        self._underway[hold] = publisher, flight
-        publisher.link.post(publisher.submit, flight, come_back(self._on_over, hold))
+        producer, flight = self._producer(), hold.record.flight(self._names)
+        self._underway[hold] = producer, flight
+        producer.submit(flight, come_back(self._on_over, hold))
         if hold.record.is_optional:
             asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
 
     def _recall_overdue(self, hold: Hold) -> None:
         if hold in self._underway:
-            publisher, flight = self._underway[hold]
-            publisher.link.post(_recall_unsent, publisher, flight, come_back(self._on_over, hold))
+            producer, flight = self._underway[hold]
+            producer.recall_unsent(flight, come_back(self._on_over, hold))
             asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
 
     def suspend(self, hold: Hold) -> None:
@@ -78,8 +77,8 @@ class Records:
         """
         self._done_waiting(hold)
         if hold in self._underway:
-            publisher, flight = self._underway[hold]
-            publisher.link.post(_recall_unsent, publisher, flight, come_back(self._on_recalled, hold))
+            producer, flight = self._underway[hold]
+            producer.recall_unsent(flight, come_back(self._on_recalled, hold))
 
     async def finish(self) -> None:
         """Wait until all is stored, save what is refused again and again."""
@@ -91,9 +90,8 @@ class Records:
         underway, self._underway = self._underway, {}
         self._waiting.clear()
         self._refused.clear()
-        for publisher, flight in underway.values():
-            with contextlib.suppress(DibsError):  # a closed publisher publishes nothing anyway
-                publisher.link.post(publisher.recall, flight)
+        for producer, flight in underway.values():
+            producer.recall(flight)
 
     def _on_over(self, hold: Hold) -> None:
         if hold not in self._underway:
@@ -110,9 +108,8 @@ class Records:
             self._on_refused(hold, flight)
 
     def _on_refused(self, hold: Hold, flight: Flight) -> None:
-        refusals = self._refused.get(hold, 0)
-        self._refused[hold] = refusals + 1
-        pause = min(_LONGEST_PAUSE, _PAUSE * 2 ** min(refusals, 10))
+        self._refused[hold] = self._refused.get(hold, 0) + 1
+        pause = _BACKOFF.delay_after(self._refused[hold])
         job, queues = flight.letters[0].id, ", ".join(flight.queues)
         text = "An outcome can't be stored; trying again in %.0f s. job=%s queue=%s error=%s"
         _log.error(text, pause, job, queues, flight.error)
@@ -135,21 +132,3 @@ class Records:
     def _look_if_idle(self) -> None:
         if len(self._refused) == len(self._waiting):
             self._is_idle.set()
-
-
-def come_back(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
-    """Return a call that other threads may make, and that is run on the loop of this one."""
-    loop = asyncio.get_running_loop()
-
-    def call() -> None:
-        with contextlib.suppress(RuntimeError):  # closed meanwhile: the server has taken the deliveries back
-            loop.call_soon_threadsafe(function, *arguments)
-
-    return call
-
-
-def _recall_unsent(publisher: Publisher, flight: Flight, on_recalled: Callable[[], None]) -> None:
-    """Stop what was not sent yet. On the publisher's thread."""
-    if not flight.is_over and State.SENT not in flight.states:
-        publisher.recall(flight)
-        on_recalled()

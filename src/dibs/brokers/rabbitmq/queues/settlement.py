@@ -12,14 +12,14 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dibs.brokers.rabbitmq.amqp.background import Chores
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.queues.held import Hold, Key, Lane, Record
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.outcomes import Outcomes
-from dibs.brokers.rabbitmq.queues.producer import Publisher
+from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.redeliveries import Expected
 from dibs.brokers.rabbitmq.queues.republisher import Records
 from dibs.brokers.rabbitmq.queues.requeues import Returns, copy_of
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.brokers.rabbitmq.queues.wakeup import Bell
-from dibs.model.message import Delivery, Message
+from dibs.model.message import Message
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -27,29 +27,24 @@ _log = logging.getLogger("dibs.rabbitmq")
 class Holds:
     """Those of one consumer."""
 
-    def __init__(self, names: Names, publisher: Callable[[], Publisher], bell: Bell, *, memory: int) -> None:
+    def __init__(self, names: Names, producer: Callable[[], Producer], mailbox: Mailbox, *, memory: int) -> None:
         """Begin with nothing.
 
         Args:
             names: of the namespace.
-            publisher: what is to be stored goes by it.
+            producer: what is to be stored goes by it.
             bell: is rung when `lost` or `cancelled` changes; its lock guards both, and `taken`.
             memory: how many messages the server can be waiting for at once, over all queues. So many that are
                 over are remembered should they come again.
         """
-        self._bell = bell
+        self._mailbox = mailbox
         self._memory = memory
         self._chores = Chores()
         self.lanes: list[Lane] = []
         self.expected = Expected(memory)
         self.returns = Returns()
-        self.records = Records(names, publisher, self._on_stored, self._on_skipped)
-        self.outcomes = Outcomes(publisher, self._acknowledge, lambda: sum(len(lane.open) for lane in self.lanes))
-        #: What the owner has and has not settled.
-        self.taken: dict[Hold, Delivery] = {}
-        #: What of it the server has taken back, and what somebody has asked to be cancelled.
-        self.lost: dict[Hold, Delivery] = {}
-        self.cancelled: dict[Hold, Delivery] = {}
+        self.records = Records(names, producer, self._on_stored, self._on_skipped)
+        self.outcomes = Outcomes(producer, self._acknowledge, lambda: sum(len(lane.open) for lane in self.lanes))
 
     def open_lane(self, channel: Channel, *, is_lease: bool = False) -> Lane:
         """Return a new lane by this channel."""
@@ -102,13 +97,9 @@ class Holds:
             return  # nothing is held by it, and it was about to be closed
         self.lanes.remove(lane)
         self._expect_acknowledged(lane)
-        with self._bell.lock:
-            for hold in lane.open.values():
-                hold.lane = None
-                if hold in self.taken:
-                    self.lost[hold] = self.taken[hold]
-            self._bell.ring()
+        self._mailbox.mark_lost(lane.open.values())
         for hold in lane.open.values():
+            hold.lane = None
             if not lane.is_lease:  # else it comes back by its main queue, which has not counted it
                 self.returns.leave(hold)
             if hold in untaken:
@@ -148,29 +139,14 @@ class Holds:
             self._end([hold])
         elif is_lost:
             _log.info("A job that was lost has come back and is held again. job=%s queue=%s", key[1], key[0])
-            with self._bell.lock:
-                self.lost.pop(hold, None)
-                self._bell.ring()
+            self._mailbox.mark_redelivered(hold)
         return True
 
     def unsettled(self, holds: Sequence[Hold]) -> list[tuple[Hold, Message]]:
         """Return those of these holds whose outcome is not known, or not stored yet, with what was received."""
         recorded = [(hold, hold.record.original or hold.record.message) for hold in holds if hold.record is not None]
-        with self._bell.lock:
-            return recorded + [(hold, self.taken[hold].message) for hold in holds if hold in self.taken]
-
-    def messages(self) -> dict[str, Message]:
-        """Return what the owner has, by the ids."""
-        with self._bell.lock:
-            return {delivery.message.id: delivery.message for delivery in self.taken.values()}
-
-    def call_off(self, is_meant: Callable[[Message], bool]) -> None:
-        """Have the owner told of what it has that is to be cancelled."""
-        with self._bell.lock:
-            meant = {hold: delivery for hold, delivery in self.taken.items() if is_meant(delivery.message)}
-            if meant.keys() - self.cancelled.keys():
-                self.cancelled |= meant
-                self._bell.ring()
+        taken = self._mailbox.taken()
+        return recorded + [(hold, taken[hold].message) for hold in holds if hold in taken]
 
     def close_if_done(self, lane: Lane) -> None:
         """End a lease lane whose messages are all gone."""

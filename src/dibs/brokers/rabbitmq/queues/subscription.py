@@ -11,25 +11,27 @@ import contextlib
 import functools
 import logging
 import os
-import random
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol, cast
+from typing import Any, Protocol
 
-from pika import ConnectionParameters, exceptions
+from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection, connect
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.deliveries import Arrival, Arrivals
 from dibs.brokers.rabbitmq.queues.held import Lane
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.settlement import Holds
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, Topology
 from dibs.errors import BrokerUnavailable, DibsError
+from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: Seconds before a retry, at most: doubles from the first to the second.
-_PAUSE, _LONGEST_PAUSE = 1.0, 8.0
+#: The pause before a retry. Its jitter spreads the retries of many workers.
+_BACKOFF = Backoff(first=1.0, limit=8.0)
 #: Seconds without an answer after which a queue is reported as unavailable.
 _ANSWER_TIMEOUT = 5.0
 #: Seconds that declaring and consuming on a test connection may take.
@@ -39,10 +41,11 @@ _CLOSE_INTERVAL = 0.25
 _CLOSED = "The server closed a consumer's channel and will redeliver its jobs. queue=%s error=%s"
 
 
-class Receiver(Protocol):
+class Subscriber(Protocol):
     """The object that all feeds of a consumer deliver to."""
 
     holds: Holds
+    mailbox: Mailbox
     #: Limits the number of test connections.
     trials: asyncio.Semaphore
 
@@ -66,7 +69,7 @@ class Receiver(Protocol):
 class Feed:
     """Keeps the subscriptions to one queue in line with what its receiver asks for."""
 
-    def __init__(self, queue: str, topology: Topology, receiver: Receiver) -> None:
+    def __init__(self, queue: str, topology: Topology, receiver: Subscriber) -> None:
         self.queue = queue
         self.lane: Lane | None = None
         #: Why the queue is unavailable.
@@ -88,7 +91,7 @@ class Feed:
         #: Is set when the messages that the queue had ready have arrived.
         self._flushed: asyncio.Event | None = None
         self._received = 0
-        self._pause = _PAUSE
+        self._failures = 0
         self._is_cancelled = self._is_timed_out = False
         #: None: assume that a queue which was declared without arguments is classic.
         self._is_classic: bool | None = None
@@ -163,17 +166,16 @@ class Feed:
                 else:
                     self.fail(error)
             if not self._is_timed_out:
-                await asyncio.sleep(self._pause * random.uniform(0.5, 1.0))  # spreads the retries of many workers
-                self._pause = min(2 * self._pause, _LONGEST_PAUSE)
+                self._failures += 1
+                await asyncio.sleep(_BACKOFF.delay_after(self._failures))
             self._is_timed_out = False
             self._topology.forget([self.queue])
 
     async def _try_apart(self, shared: Connection) -> None:
         """Consume briefly on a test connection: a quorum queue without a leader closes its consumer's connection."""
-        closed = asyncio.Event()
         async with self._receiver.trials:
             try:
-                connection = await connect(cast("ConnectionParameters", shared.params), lambda _: closed.set())
+                connection = await shared.open_another()
             except (exceptions.AMQPError, ConnectionError):
                 return  # a connection limit must not exclude the queue for ever
             try:
@@ -188,12 +190,12 @@ class Feed:
                     if any(hold.record is not None for hold in lane.open.values()):
                         await self._receiver.holds.records.finish()
                     connection.close()
-                    await closed.wait()
+                    await connection.ended.wait()
             except TimeoutError as error:
                 raise _no_answer(_TRIAL_TIMEOUT) from error
             finally:
                 self._drop_lane()
-                _abort(connection)
+                connection.abort()
         self._needs_trial = False
 
     async def _open(self, connection: Connection) -> tuple[Lane, Arrivals]:
@@ -224,7 +226,7 @@ class Feed:
                 await self._subscribe(channel, arrivals, more)
             elif (flushed := self._flushed) is not None:
                 self._flushed = None
-                await channel.call(channel.raw.basic_qos, prefetch_count=1)  # the answer follows the deliveries
+                await channel.round_trip()
                 flushed.set()
             else:
                 await self._has_work.wait()
@@ -245,7 +247,7 @@ class Feed:
         finally:
             watchdog.cancel()
             self._needs_trial = not channel.connection.is_open  # the server does not always say why it closed it
-        self._pause = _PAUSE
+        self._failures = 0
         if self.error is not None:
             _log.info("A queue is available again. queue=%s", self.queue)
             self.error = None
@@ -262,7 +264,8 @@ class Feed:
         self._chores.begin(_ping(connection, is_alive))
         await asyncio.sleep(_ANSWER_TIMEOUT)
         while not is_alive.is_set() and connection.is_open:
-            if not self._receiver.holds.taken:  # the network may only be slow, and running jobs would be redelivered
+            # The network may only be slow, and running jobs would be redelivered.
+            if not self._receiver.mailbox.taken():
                 connection.abort()
             await asyncio.sleep(_CLOSE_INTERVAL)
 
@@ -319,10 +322,9 @@ class Feed:
 
 async def serve_apart(shared: Connection, feeds: Sequence[Feed]) -> None:
     """Serve feeds that `shared` has no channels for through another connection to the same node, until cancelled."""
-    losses: asyncio.Queue[BaseException] = asyncio.Queue()
     while True:
         try:
-            connection = await connect(cast("ConnectionParameters", shared.params), losses.put_nowait)
+            connection = await shared.open_another()
         except (exceptions.AMQPError, ConnectionError) as error:
             for feed in feeds:
                 feed.fail(BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}"))
@@ -330,10 +332,10 @@ async def serve_apart(shared: Connection, feeds: Sequence[Feed]) -> None:
             for feed in feeds:
                 feed.start(connection)
             try:
-                await losses.get()
+                await connection.ended.wait()
             finally:
-                _abort(connection)
-        await asyncio.sleep(_PAUSE)
+                connection.abort()
+        await asyncio.sleep(_BACKOFF.first)
 
 
 async def _ping(connection: Connection, answered: asyncio.Event) -> None:
@@ -349,11 +351,6 @@ async def _close_when_empty(lane: Lane) -> None:
         if not lane.open:
             lane.channel.raw.close()
         await asyncio.sleep(_CLOSE_INTERVAL)
-
-
-def _abort(connection: Connection) -> None:
-    if not connection.is_closed:
-        connection.abort()
 
 
 def _no_answer(seconds: float) -> BrokerUnavailable:

@@ -17,9 +17,11 @@ from typing import Any
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Connection
+from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
+from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe
+from dibs.brokers.rabbitmq.ledger.streams import LedgerNames
 from dibs.errors import BadName, BrokerUnavailable, QueueMismatch
 from dibs.model.message import now_ms
 from dibs.model.names import DEAD_SUFFIX
@@ -57,26 +59,18 @@ LOST = "dibs"
 _NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
 
 
-class Names:
+class Names(LedgerNames):
     """What things of one namespace are called in the server."""
 
     def __init__(self, namespace: str) -> None:
         self._prefix = f"{namespace}." if namespace else ""
+        super().__init__(self._prefix)
         #: The exchange that jobs are published to.
         self.exchange = f"{self._prefix}dibs"
         #: The exchange at the end of a delay, and where it sends what has no queue any more.
         self.due = f"{self._prefix}dibs.delay.due"
         self.lost = f"{self._prefix}dibs.delay.lost"
         self.lost_queue = f"{self._prefix}{LOST}{DEAD_SUFFIX}"
-        #: The ledger's two streams, and the exchanges of the same names that lead to them and to nothing else.
-        self.ledger = f"{self._prefix}dibs.ledger"
-        self.control = f"{self._prefix}dibs.control"
-        #: The exchange that leads to the queues of those who wait for answers, whose names begin so.
-        self.reply = f"{self._prefix}dibs.reply"
-        #: The exchange by which all workers are asked how they are, and what the names of their queues begin with.
-        self.roll = f"{self._prefix}dibs.roll"
-        #: The queue that holds nothing, and by whose consumers the workers are counted that can be asked.
-        self.present = f"{self.roll}.present"
 
     def stored(self, queue: str) -> str:
         """Return the name under which the server has `queue`.
@@ -140,10 +134,9 @@ def steps_until(due: int) -> int:
     return max(0, -((now_ms() - due) // _STEP_MS))
 
 
-def release_of(connection: Connection) -> tuple[int, ...]:
-    """Return the server's major and minor version."""
-    version = str((connection.server_properties or {}).get("version", "0"))
-    return tuple(int(part) for part in re.findall(r"\d+", version)[:2])
+def counts_requeues(connection: Connection) -> bool:
+    """Tell whether a `basic.nack` counts towards the delivery limit. Closing a channel counts on every release."""
+    return connection.release < (4, 3)
 
 
 def splits_levels(connection: Connection) -> bool:
@@ -152,7 +145,7 @@ def splits_levels(connection: Connection) -> bool:
     RabbitMQ 4.0 to 4.2 expire only the message that they would deliver next, so a message of high priority that is
     not due yet holds up all normal ones.
     """
-    return (4, 0) <= release_of(connection) < (4, 3)
+    return (4, 0) <= connection.release < (4, 3)
 
 
 class Topology:

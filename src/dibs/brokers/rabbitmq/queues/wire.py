@@ -8,6 +8,7 @@ expiration, copies to others, the broker's own marks) travels in one header, `di
 from __future__ import annotations
 
 import logging
+import operator
 import re
 from collections.abc import Callable
 from typing import Any
@@ -18,15 +19,13 @@ from dibs.brokers.rabbitmq.amqp import codec as fields
 from dibs.brokers.rabbitmq.queues import fastpath as plainform
 from dibs.brokers.rabbitmq.queues.fastpath import Plain
 from dibs.model.limits import HEADER_BYTES
-from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, new_id
+from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
 from dibs.outcome import DeadLetter, clip_error
 
 _log = logging.getLogger("dibs.rabbitmq")
 
 #: The limit on properties and headers: they must fit one frame of 128 KiB, a larger one closes the whole connection.
 _FRAME_BYTES = 127 * 1024
-#: Longest text that AMQP carries as a property, a name or a routing key.
-SHORT_STRING_BYTES = fields.SHORT_STRING_BYTES
 
 #: Properties that are carried as they are.
 _CARRIED = ("content_encoding", "correlation_id", "reply_to", "app_id")
@@ -56,17 +55,7 @@ class Burial(msgspec.Struct, frozen=True):
 class Marks(msgspec.Struct, frozen=True, kw_only=True, rename=lambda name: f"dibs-{name.replace('_', '-')}"):
     """The headers that are dibs' own, under their wire names: those that are there and have the right type."""
 
-    attempt: int = 1
-    crashes: int = 0
-    suspect: bool = False
-    returns: int = 0
     enqueued: int | None = None
-    due: int | None = None
-    expires: int | None = None
-    unknown_since: int | None = None
-    error: str | None = None
-    keep: float = DEFAULT_KEEP
-    private: bool = False
     reason: str | None = None
     died: int | None = None
     worker: str | None = None
@@ -90,19 +79,27 @@ def _is_original(value: Any) -> bool:
     return isinstance(value, dict) and isinstance(value.get("headers", {}), dict)
 
 
-#: Each header of dibs with the test of its value; one that fails it is a stranger's own and is left to him.
+#: The optional fields of `Message`, each with its header and the test of the header's value. A header is written
+#: only if the field differs from its default. To carry a new field, add it here.
+_OPTIONAL: dict[str, tuple[str, Callable[[Any], bool]]] = {
+    "attempt": ("dibs-attempt", lambda value: type(value) is int and value >= 1),
+    "crashes": ("dibs-crashes", lambda value: type(value) is int and value >= 0),
+    "is_suspect": ("dibs-suspect", lambda value: type(value) is bool),
+    "returns": ("dibs-returns", lambda value: type(value) is int and value >= 0),
+    "keep": ("dibs-keep", _is_duration),
+    "is_private": ("dibs-private", lambda value: type(value) is bool),
+    "due": ("dibs-due", _is_time),
+    "expires": ("dibs-expires", _is_time),
+    "unknown_since": ("dibs-unknown-since", _is_time),
+    "error": ("dibs-error", _is_text),
+}
+_optional_values = operator.attrgetter(*_OPTIONAL)
+_DEFAULTS = _optional_values(Message(body=b"", queue="", id=""))
+
+#: The test for each header that this module reads. A header that fails its test counts as the sender's own.
 _CHECKS: dict[str, Callable[[Any], bool]] = {
-    "dibs-attempt": lambda value: type(value) is int and value >= 1,
-    "dibs-crashes": lambda value: type(value) is int and value >= 0,
-    "dibs-suspect": lambda value: type(value) is bool,
-    "dibs-returns": lambda value: type(value) is int and value >= 0,
+    **dict(_OPTIONAL.values()),
     "dibs-enqueued": _is_time,
-    "dibs-due": _is_time,
-    "dibs-expires": _is_time,
-    "dibs-unknown-since": _is_time,
-    "dibs-error": _is_text,
-    "dibs-keep": _is_duration,
-    "dibs-private": lambda value: type(value) is bool,
     "dibs-reason": _is_text,
     "dibs-died": _is_time,
     "dibs-worker": _is_text,
@@ -142,7 +139,8 @@ def encode(message: Message, put: str, burial: Burial | None = None, *, reply_to
         burial: given where the message is set aside.
         reply_to: the queue where this process waits for outcomes, unless the message names one.
     """
-    if burial is None and (plain := plainform.encode(message, put, reply_to)) is not None:
+    is_plain = burial is None and _optional_values(message) == _DEFAULTS
+    if is_plain and (plain := plainform.encode(message, put, reply_to)) is not None:
         return plain
     kept, original = _split(message)
     properties = {
@@ -185,7 +183,8 @@ def decode(
     properties = fields.decode(data)
     table = properties.get("headers") or {}
     way = _OWN_QUEUE.search(str(table.get("x-first-death-queue")))
-    headers, marks = _read_headers(table, is_own_death=way is not None)
+    headers, own = _read_headers(table, is_own_death=way is not None)
+    marks = msgspec.convert(own, Marks)
     enqueued, timestamp = marks.enqueued, properties.get("timestamp")
     if enqueued is None and timestamp is not None and timestamp <= _LAST_SECOND:
         enqueued = timestamp * 1000
@@ -201,17 +200,8 @@ def decode(
         headers=headers | marks.original.get("headers", {}),
         properties=_read_properties(properties, marks.original),
         priority=priority,
-        attempt=marks.attempt,
-        crashes=marks.crashes,
-        is_suspect=marks.suspect,
-        returns=marks.returns,
         enqueued=enqueued,
-        due=marks.due,
-        expires=marks.expires,
-        unknown_since=marks.unknown_since,
-        error=None if marks.error is None else clip_error(marks.error),
-        keep=float(marks.keep),
-        is_private=marks.private,
+        **_read_optional(own),
     )
     returns: int | None = None if redelivered else 0
     if type(count := table.get("x-delivery-count")) is int:
@@ -284,30 +274,20 @@ def _own_headers(message: Message, put: str, burial: Burial | None) -> dict[str,
     headers: dict[str, Any] = {"dibs-put": put}
     if (enqueued := plainform.enqueued_header(message)) is not None:
         headers["dibs-enqueued"] = enqueued
-    if message.attempt != 1:
-        headers["dibs-attempt"] = message.attempt
-    if message.crashes:
-        headers["dibs-crashes"] = message.crashes
-    if message.is_suspect:
-        headers["dibs-suspect"] = True
-    if message.returns:
-        headers["dibs-returns"] = message.returns
-    if message.keep != DEFAULT_KEEP:
-        headers["dibs-keep"] = int(message.keep) if message.keep == int(message.keep) else message.keep
-    if message.is_private:
-        headers["dibs-private"] = True
-    optional = {
-        "dibs-due": message.due,
-        "dibs-expires": message.expires,
-        "dibs-unknown-since": message.unknown_since,
-        "dibs-error": message.error,
-    }
-    headers |= {name: value for name, value in optional.items() if value is not None}
+    for (header, _), value, default in zip(_OPTIONAL.values(), _optional_values(message), _DEFAULTS, strict=True):
+        if value != default:
+            headers[header] = _to_header(value, default)
     if burial is not None:
         headers |= {"dibs-reason": burial.reason, "dibs-error": burial.error}
         said = {"dibs-died": burial.died, "dibs-worker": burial.worker}
         headers |= {name: value for name, value in said.items() if value is not None}
     return headers
+
+
+def _to_header(value: Any, default: Any) -> Any:
+    if isinstance(default, bool):
+        return bool(value)
+    return int(value) if isinstance(default, float) and value == int(value) else value
 
 
 def _fit(kept: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
@@ -328,7 +308,7 @@ def _fit(kept: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
     return fitting | {"dibs-left-out": [name[:100] for name in left_out][:100]}
 
 
-def _read_headers(headers: dict[str, Any], *, is_own_death: bool) -> tuple[dict[str, Any], Marks]:
+def _read_headers(headers: dict[str, Any], *, is_own_death: bool) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the sender's headers and dibs' own.
 
     What a message is marked with on its way through a queue of dibs' own is nobody's business.
@@ -339,7 +319,16 @@ def _read_headers(headers: dict[str, Any], *, is_own_death: bool) -> tuple[dict[
         for name, value in headers.items()
         if name not in marks and name not in _COUNTERS and not (is_own_death and _acts(name))
     }
-    return kept, msgspec.convert(marks, Marks)
+    return kept, marks
+
+
+def _read_optional(own: dict[str, Any]) -> dict[str, Any]:
+    values = {field: own[header] for field, (header, _) in _OPTIONAL.items() if header in own}
+    if "error" in values:
+        values["error"] = clip_error(values["error"])
+    if "keep" in values:
+        values["keep"] = float(values["keep"])
+    return values
 
 
 def _read_properties(properties: dict[str, Any], original: dict[str, Any]) -> dict[str, Any]:
