@@ -1,5 +1,6 @@
 """Connections to a RabbitMQ that is away, distant, or behind TLS."""
 
+import asyncio
 import contextlib
 import logging
 import signal
@@ -12,8 +13,11 @@ import pytest
 from pika import frame, spec
 
 from dibs.brokers import connect
+from dibs.brokers.rabbitmq.amqp import connection as amqp
+from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, LedgerUnavailable
+from dibs.model.url import parse
 from tests.proxy import Proxy
 from tests.waiting import PATIENCE, until
 from tests.workers import Worker
@@ -52,6 +56,40 @@ def test_an_untrusted_certificate_is_explained(listener, tmp_path, monkeypatch, 
 
         assert advice in str(link.trouble)
         assert "Does the server run" not in str(link.trouble)
+
+
+@pytest.mark.parametrize("turns", range(20))
+def test_a_cancelled_connect_closes_its_socket(listener, monkeypatch, turns):
+    sockets = []
+    monkeypatch.setattr("pika.tcp_socket_opts.set_sock_opts", lambda _, made: sockets.append(made))
+    (parameters,) = login.parameters(parse(f"amqp://127.0.0.1:{listener.getsockname()[1]}"), "test")
+
+    async def look_up(*arguments, **options):
+        return socket.getaddrinfo(*arguments, **options)  # without a thread, each step has a fixed turn of the loop
+
+    async def cancel():
+        asyncio.get_running_loop().getaddrinfo = look_up
+        connecting = asyncio.create_task(amqp.connect(parameters, lambda _: None))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        connecting.cancel()
+        await asyncio.wait([connecting])
+
+    asyncio.run(cancel())
+
+    assert [made for made in sockets if made.fileno() >= 0] == []
+
+
+def test_a_connection_ends_if_the_server_does_not_answer_its_close(rabbit_node):
+    async def close(proxy):
+        connection = await amqp.connect(login.parameters(parse(proxy.url()), "test")[0], lambda _: None)
+        made = connection._transport._sock
+        with proxy.silence():
+            await connection.shut_down(0.01)
+            return made.fileno()
+
+    with Proxy(rabbit_node.port) as proxy:
+        assert asyncio.run(close(proxy)) == -1
 
 
 def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, caplog):

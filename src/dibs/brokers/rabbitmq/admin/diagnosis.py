@@ -7,7 +7,6 @@ allowed, then what does not fit. Knows facts, not what is wrong with them.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -203,12 +202,7 @@ async def _check_leader(shared: Connection, name: str) -> None:
         if isinstance(error, TimeoutError) or faults.code_of(error) == faults.INTERNAL_ERROR:
             raise BrokerUnavailable(f"Queue {name!r} has no leader. Most of its replicas must be running.") from error
     finally:
-        if connection.is_open:
-            connection.close()
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(connection.ended.wait(), _CLOSE_TIMEOUT)
-        if not connection.is_closed:
-            connection.abort()
+        await connection.shut_down(_CLOSE_TIMEOUT)
 
 
 async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:

@@ -65,7 +65,14 @@ class _Connector(AMQPConnector):
     As where IPv6 is off, or too many files are open. pika's own ends with that error, and who waits is never told.
     """
 
+    def __init__(self, connection: Connection, services: Any) -> None:
+        super().__init__(lambda _: _StreamingProtocolShim(connection), services)
+        self._connection = connection
+
     def start(self, addr_record: Any, conn_params: Any, on_done: Any) -> None:
+        # pika cannot cancel a name lookup that has just finished. It would open a socket now and never close it.
+        if self._connection.is_closing:
+            return
         try:
             super().start(addr_record, conn_params, on_done)
         except (OSError, ValueError) as error:
@@ -130,7 +137,7 @@ class Connection(AsyncioConnection):
         transport = self._transport
         if self.params.ssl_options is None and transport is not None and not transport.get_write_buffer_size():
             try:
-                sent = transport._sock.send(frames)  # noqa: SLF001 -- see above
+                sent = transport._sock.send(frames)  # noqa: SLF001
             except OSError:
                 sent = 0  # full, or broken: pika's own try finds out which
             self.bytes_sent += sent
@@ -146,19 +153,31 @@ class Connection(AsyncioConnection):
 
         def consume() -> None:
             try:
-                received = transport._sock.recv(_READ_BYTES)  # noqa: SLF001 -- see above
+                received = transport._sock.recv(_READ_BYTES)  # noqa: SLF001
             except BlockingIOError:
                 return
             if not received:
                 raise transport.RxEndOfFile
             self._on_data_available(received)
 
-        transport._consume = consume  # noqa: SLF001 -- see above
+        transport._consume = consume  # noqa: SLF001
 
     def take_received(self) -> bytes:
         """Return the part of a frame that was received, for a sieve that is put in here."""
         received, self._rest = self._rest, b""
         return received
+
+    async def shut_down(self, timeout: float) -> None:
+        """Close the connection in any state, and wait until its socket is closed. Abort after `timeout` seconds."""
+        if not (self.is_closed or self.is_closing):
+            self.close()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await self.ended.wait()
+        finally:
+            self.abort()
+            await asyncio.sleep(0)  # pika closes the socket in the loop's next turn
 
     def abort(self) -> None:
         """End it without a word to a peer that does not answer."""
@@ -170,9 +189,7 @@ class Connection(AsyncioConnection):
 
     def _adapter_connect_stream(self) -> None:
         super()._adapter_connect_stream()  # pyright: ignore[reportAttributeAccessIssue]
-        self._connection_workflow._connector_factory = lambda: _Connector(  # noqa: SLF001 -- see above
-            lambda _: _StreamingProtocolShim(self), self._nbio
-        )
+        self._connection_workflow._connector_factory = lambda: _Connector(self, self._nbio)  # noqa: SLF001
 
     def _next_channel_number(self) -> int:
         """Take the numbers in turn, so that late frames for a closed channel do not reach its successor."""
@@ -258,10 +275,7 @@ async def connect(parameters: pika.ConnectionParameters, on_lost: Callable[[Base
     try:
         await opened
     except asyncio.CancelledError:
-        if not (connection.is_closed or connection.is_closing):
-            connection.close()
-        with contextlib.suppress(TimeoutError):  # pika closes the socket in turns of the loop that are to come
-            await asyncio.wait_for(connection.ended.wait(), _ABORT_TIMEOUT)
+        await connection.shut_down(_ABORT_TIMEOUT)
         raise
     connection.read_once()
     return connection
