@@ -467,7 +467,9 @@ def test_a_queue_that_the_server_wrongly_counts_as_empty_is_moved(down, monkeypa
         return declared
 
     monkeypatch.setattr(Channel, "look", count_nothing)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.admin.browser._AHEAD", 10)  # so that they cannot all arrive at once
+    monkeypatch.setattr(
+        "dibs.brokers.rabbitmq.admin.move_reader._AHEAD", 10
+    )  # so that they cannot all arrive at once
     mover = down.mover()
     mover.run(["mail"])
 
