@@ -110,3 +110,26 @@ def see_cancelled(broker: Broker, consumer: Consumer, job_id: str, *, within: fl
 
     until(is_cancelled, within=within)
     return [each.message.id for each in came]
+
+
+def found(app, **filters):
+    """Return the ids that `app.jobs` lists."""
+    return [each.id for each in app.jobs(**filters).jobs]
+
+
+def drain_until(app, wanted, *jobs):
+    """Run jobs until the ledger has all of these in the wanted status."""
+
+    def is_reached():
+        app.drain()
+        return {job.id for job in jobs} <= set(found(app, status=wanted))
+
+    until(is_reached)
+
+
+def paged(app, **filters):
+    """Return the ids on all pages of `app.jobs`."""
+    pages = [app.jobs(**filters)]
+    while pages[-1].next is not None:
+        pages.append(app.jobs(after=pages[-1].next, **filters))
+    return [each.id for page in pages for each in page.jobs]

@@ -1,0 +1,15 @@
+"""An app on each broker, for tests of the public API."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Dibs
+
+
+@pytest.fixture
+def app(world):
+    with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as made:
+        yield made
+        if world.name == "rabbitmq":
+            world.open().declare(made.declared())  # the world deletes only the queues that it knows
