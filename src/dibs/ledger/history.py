@@ -7,13 +7,17 @@ no transaction.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Any, NamedTuple
 
+import msgspec
+
+from dibs.ledger.schema import insert_into, select_list
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
-from dibs.ledger.tally import Tally
+from dibs.ledger.tally import Sums, Tally
 
 #: In ms: for how long a minute is remembered.
 KEPT = 6 * 3_600_000
@@ -25,9 +29,8 @@ _MOST = 4
 _LAST_CHARACTER = "\U0010ffff"
 
 # Served by the primary key. SQLite 3.40 says 0 to `RETURNING depth IS NULL` of a depth that is.
-_ADD = """
-INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest)
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+_ADD = f"""
+{insert_into("dibs_minutes", ("minute", "queue", *Sums.__struct_fields__))}
 ON CONFLICT (minute, queue) DO UPDATE SET
     done = done + excluded.done, retried = retried + excluded.retried, dead = dead + excluded.dead,
     cancelled = cancelled + excluded.cancelled, runs = runs + excluded.runs, ran = ran + excluded.ran,
@@ -46,10 +49,10 @@ SELECT name FROM dibs_queues
 WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
 """
 _PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
-_MINUTES = """
-SELECT minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest, depth FROM dibs_minutes
-WHERE minute >= ? AND queue BETWEEN ? AND ? ORDER BY minute
-"""
+_MINUTES = f"""
+SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
+FROM dibs_minutes WHERE minute >= :since AND queue BETWEEN :low AND :high ORDER BY minute
+"""  # noqa: S608
 # The lengths of time for which the newest jobs are kept.
 _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) LIMIT ?"
 # Served by dibs_over: whoever ended in this time and is kept for so long stands between these, others too. The last
@@ -99,10 +102,10 @@ class Begun(NamedTuple):
 def add(connection: sqlite3.Connection, tally: Tally) -> list[Begun]:
     """Add a batch's sums, in a write transaction; return what is still to be counted."""
     begun = []
-    for row in tally.rows():
-        ((depth,),) = connection.execute(_ADD, row).fetchall()
+    for minute, queue, sums in tally.rows():
+        ((depth,),) = connection.execute(_ADD, (minute, queue, *msgspec.structs.astuple(sums))).fetchall()
         if depth is None:
-            begun.append(Begun(int(row[0]), str(row[1])))
+            begun.append(Begun(minute, queue))
     return begun
 
 
@@ -124,24 +127,10 @@ def forget(connection: sqlite3.Connection, now: int) -> None:
 
 def minutes(connection: sqlite3.Connection, since: int, *, prefix: str = "") -> list[Minute]:
     """Return what was recorded by minute and queue. See `Ledger.minutes`."""
-    low, high = prefix, prefix + _LAST_CHARACTER
-    return [
-        Minute(
-            start=row[0],
-            queue=row[1].removeprefix(prefix),
-            done=row[2],
-            retried=row[3],
-            dead=row[4],
-            cancelled=row[5],
-            runs=row[6],
-            ran=row[7],
-            waits=row[8],
-            waited=row[9],
-            longest=row[10],
-            depth=row[11],
-        )
-        for row in connection.execute(_MINUTES, (since - since % MINUTE, low, high))
-    ]
+    rows = connection.execute(
+        _MINUTES, {"since": since - since % MINUTE, "low": prefix, "high": prefix + _LAST_CHARACTER}
+    )
+    return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
 
 def runs(connection: sqlite3.Connection, since: int, *, now: int, limit: int, prefix: str = "") -> PastRuns:
@@ -151,42 +140,43 @@ def runs(connection: sqlite3.Connection, since: int, *, now: int, limit: int, pr
     """
     wanted = {"since": since, "now": now, "limit": limit, "low": prefix, "high": prefix + _LAST_CHARACTER}
     queues = connection.execute(_QUEUES, (wanted["low"], wanted["high"])).fetchall()
-    dead = [connection.execute(_DEAD, {**wanted, "queue": queue}) for (queue,) in queues]
-    failed = connection.execute(_RUNS, wanted).fetchall()
-    failed += islice(merge(*dead, key=_latest), limit)
+    read = partial(_to_run, prefix=prefix)
+    dead = [map(read, connection.execute(_DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
+    failed = [*map(read, connection.execute(_RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
     failed = sorted(failed, key=_latest)[:limit]
     ended, whole_since = [], since
     for (keep,) in connection.execute(_RECENT_KEEPS, (_KEEPS,)).fetchall():
         for state in (4, 5):
             rows = connection.execute(_OVER, {**wanted, "keep": keep, "state": state}).fetchall()
             if len(rows) == limit:
-                whole_since = max(whole_since, rows[-1][9])
-            ended += [row[:8] for row in rows if row[8]]
+                *_, checked_since = rows[-1]
+                whole_since = max(whole_since, checked_since)
+            ended += [read(run) for *run, is_selected, _ in rows if is_selected]
     ended.sort(key=_latest)
     if len(ended) > limit:
-        whole_since = max(whole_since, ended[limit - 1][5])
-    found = {(row[0], row[3], row[4]): _to_run(row, prefix) for row in failed}
-    found |= {(row[0], row[3], row[4]): _to_run(row, prefix) for row in ended[:limit] if row[5] >= whole_since}
-    return PastRuns(sorted(found.values(), key=lambda run: -run.ended), whole_since)
+        whole_since = max(whole_since, ended[limit - 1].ended)
+    ended = [run for run in ended[:limit] if run.ended >= whole_since]
+    found = {(run.id, run.attempt, run.started): run for run in failed + ended}
+    return PastRuns(sorted(found.values(), key=_latest), whole_since)
 
 
 def failures(connection: sqlite3.Connection, *, limit: int, prefix: str = "") -> list[Failure]:
     """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
     wanted = {"limit": limit, "most": _MOST * limit, "low": prefix, "high": prefix + _LAST_CHARACTER}
     queues = connection.execute(_QUEUES, (wanted["low"], wanted["high"])).fetchall()
-    dead = [connection.execute(_DEAD_LAST, {**wanted, "queue": queue}) for (queue,) in queues]
-    again = sorted(connection.execute(_FAILED_LAST, wanted), key=_when)
+    read = partial(_to_failure, prefix=prefix)
+    dead = [map(read, connection.execute(_DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
+    again = sorted(map(read, connection.execute(_FAILED_LAST, wanted)), key=_when)
     found: dict[str, Failure] = {}
-    for row in merge(*dead, again, key=_when):
-        found.setdefault(row[0], _to_failure(row, prefix))
+    for failure in merge(*dead, again, key=_when):
+        found.setdefault(failure.id, failure)
         if len(found) == limit:
             break
     return list(found.values())
 
 
-def _when(row: tuple[Any, ...]) -> int:
-    """Return by what failures are in order, the latest first."""
-    return -int(row[4])
+def _when(failure: Failure) -> int:
+    return -failure.at
 
 
 def _to_failure(row: tuple[Any, ...], prefix: str) -> Failure:
@@ -205,12 +195,11 @@ def _to_failure(row: tuple[Any, ...], prefix: str) -> Failure:
     )
 
 
-def _latest(row: tuple[Any, ...]) -> int:
-    """Return by what rows are in the order of their ends, the latest first."""
-    return -int(row[5])
+def _latest(run: PastRun) -> int:
+    return -run.ended
 
 
-def _to_run(row: tuple[str, str | None, str, int, int, int, str | None, int | str], prefix: str) -> PastRun:
+def _to_run(row: Sequence[Any], prefix: str) -> PastRun:
     job_id, task, queue, attempt, started, ended, worker, outcome = row
     return PastRun(
         id=job_id,
