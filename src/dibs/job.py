@@ -1,7 +1,4 @@
-"""A job that was handed over: asking what became of it, waiting for its result, cancelling it.
-
-Knows how an app's broker is asked and how endings read; not how they are stored.
-"""
+"""The handle of an enqueued job: read its status, watch it, wait for its result, cancel it."""
 
 from __future__ import annotations
 
@@ -48,11 +45,11 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Source(Protocol):
-    """Where jobs are asked after: an app."""
+    """The part of an app that a job needs."""
 
     @property
     def broker(self) -> Broker:
-        """What keeps them."""
+        """The app's broker."""
         ...
 
     def read_result(self, task: str | None, result: bytes) -> Any:
@@ -66,25 +63,25 @@ class Source(Protocol):
 
 @habits.explain_attributes(habits.JOB_ATTRIBUTES)
 class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
-    """One call of a task that was handed over. `R_co` is what the task returns.
+    """One enqueued call of a task. `R_co` is the task's return type.
 
-    What asks (`status`, `result`, `cancel`, `info`) asks the broker each time; nothing is remembered. Each has a twin
-    for coroutines that does not block the event loop; the others may be called there too, but block it.
+    Every method asks the broker; nothing is cached. In a coroutine, use the forms that begin with "a", which do not
+    block the event loop.
     """
 
     #: UUIDv7, or the caller's own.
     id: str
     _source: Source
-    #: The task's name; "" where only the id is known.
+    #: The task's name; "" if only the id is known.
     task: str = ""
-    #: The queue it was handed to; "" where only the id is known.
+    #: The queue's name; "" if only the id is known.
     queue: str = ""
     #: By which process and when, on its monotonic clock; None where nobody here knows.
     _handed_over: tuple[int, float] | None = None
 
     @classmethod
     def of(cls, messages: Sequence[Message], source: Source, *, is_ours: bool) -> list[Job[Any]]:
-        """Return the jobs that these messages are. They are ours if this process has handed them over just now."""
+        """Return the jobs of these messages. `is_ours` means that this process has just enqueued them."""
         handed_over = (os.getpid(), time.monotonic()) if is_ours else None
         return [cls(each.id, source, each.task or "", each.queue, handed_over) for each in messages]
 
@@ -93,16 +90,16 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
 
     def status(self) -> Status:
-        """Return where it is in its life: "delayed", "ready", "running", "done", "dead" or "cancelled".
+        """Return "delayed", "ready", "running", "done", "dead" or "cancelled".
 
         Raises:
-            UnknownJob: nobody knows it, or it is over and forgotten.
-            BrokerError: it can't be asked; `LedgerUnavailable` where this broker keeps no ledger.
+            UnknownJob: the job does not exist, or its record was removed.
+            BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
         return self.info().status
 
     def info(self) -> JobInfo:
-        """Return all that is known of it: times, runs, error, progress, log.
+        """Return the job's record: times, tags, runs, error, progress and log.
 
         Raises:
             UnknownJob, BrokerError: see `status`.
@@ -128,21 +125,20 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return Watcher(self._source, self.id, self._unknown)
 
     def result(self, timeout: float | None = None) -> R_co:
-        """Wait until it is over, and return what its task returned, decoded to the task's annotation.
+        """Wait for the job to end, and return its result, decoded to the task's return annotation.
 
-        In a task give a timeout: whoever waits keeps his slot, and when all slots wait, none is left for the jobs
-        that they wait for. After five seconds, a warning is logged if the job's queue is paused or has no consumer.
+        Inside a task, pass a timeout: a waiting task keeps its slot, so the awaited job may find none. After five
+        seconds, a warning is logged if the job's queue is paused or has no consumer.
 
         Args:
-            timeout: seconds to wait at the most; 0: don't wait; None: as long as it takes.
+            timeout: the most seconds to wait; 0 does not wait, None waits without a limit.
 
         Raises:
-            JobFailed: it is dead; has the exception's type, message and traceback.
-            ResultCancelled: it was cancelled.
-            ResultNotKept: it is done, but its result was not kept, or does not fit the task's annotation.
-            ResultPending: it is not over yet. A `TimeoutError`. Checking for a consumer adds up to a second.
-            UnknownJob: nobody knows it, or it is over and forgotten.
-            BrokerError: it can't be asked; `LedgerUnavailable` where this broker keeps no ledger.
+            JobFailed: the job is dead. The error has the exception's type, message and traceback.
+            ResultCancelled: the job was cancelled.
+            ResultNotKept: the job is done, but its result was not kept or does not match the annotation.
+            ResultPending: the wait timed out. It is a `TimeoutError`. Checking for a consumer adds up to a second.
+            UnknownJob, BrokerError: see `status`.
         """
         _check_timeout(timeout)
         if timeout == 0:
@@ -157,15 +153,15 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return self._read(ending)
 
     def cancel(self) -> Literal["cancelled", "requested", "over"]:
-        """Cancel it: "cancelled": it waited, and never runs. "over": it had ended already, nothing changes.
+        """Cancel the job. Return "cancelled" if it was waiting, "over" if it had already ended, or "requested".
 
-        "requested": a worker ends it soon, should it not end by itself before: a coroutine is cancelled,
-        `JobCancelled` is raised in a plain function, and what heeds neither loses its executor. On RabbitMQ this is
-        always the answer.
+        "requested" means that the worker will stop the job, unless it ends first. A coroutine is cancelled, and a
+        plain function gets `JobCancelled`. If the task ignores that, its executor is killed. On RabbitMQ the answer
+        is always "requested".
 
         Raises:
-            UnknownJob: nobody knows it, or it is over and forgotten. Never on RabbitMQ.
-            BrokerError: the broker could not be told.
+            UnknownJob: the job does not exist, or its record was removed. Never raised on RabbitMQ.
+            BrokerError: the request could not be stored.
         """
         answer = self._source.broker.cancel([self.id])[self.id]
         if answer == "unknown":
@@ -173,19 +169,19 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return answer
 
     async def astatus(self) -> Status:
-        """Return where it is in its life, without blocking the event loop. See `status`."""
+        """Call `status` without blocking the event loop."""
         return await in_thread(self.status)
 
     async def ainfo(self) -> JobInfo:
-        """Return all that is known of it, without blocking the event loop. See `info`."""
+        """Call `info` without blocking the event loop."""
         return await in_thread(self.info)
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
-        """Cancel it without blocking the event loop. See `cancel`."""
+        """Call `cancel` without blocking the event loop."""
         return await in_thread(self.cancel)
 
     async def aresult(self, timeout: float | None = None) -> R_co:
-        """Wait for its result without blocking the event loop, or a thread. See `result`."""
+        """Wait as `result` does, without blocking the event loop or a thread."""
         import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
 
         _check_timeout(timeout)
@@ -283,16 +279,18 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             case "done" if ending.result is not None:
                 return self._decode(ending.result)
             case "done":
-                why = ending.note or "Its result is not there, and nobody says why."
+                why = ending.note or "Its result was not kept."
                 raise ResultNotKept(f"{self._name()} is done. {why}", id=self.id)
             case "forgotten":
                 raise ResultNotKept(
-                    f"{self._name()} is over, and nothing of it is kept. How long that is says keep=.", id=self.id
+                    f"{self._name()} has ended or was removed, and its record is gone. The option keep= sets how "
+                    "long it stays.",
+                    id=self.id,
                 )
             case "cancelled":
                 raise ResultCancelled(f"{self._name()} was cancelled.", id=self.id)
             case "dead":
-                hidden = ", and its error is kept out of the ledger, as its task is private" * (ending.error is None)
+                hidden = "; its error is hidden because the task is private" * (ending.error is None)
                 raise JobFailed(
                     f"{self._name()} is dead ({ending.reason or 'no reason given'}){hidden}",
                     id=self.id,
@@ -311,7 +309,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             value: R_co = self._source.read_result(task, result)
         except (BadArguments, BadTask) as error:
             raise ResultNotKept(
-                f"{self._name()} is done, but what it returned can't be read: {error} As it came, it stands in "
+                f"{self._name()} is done, but its result cannot be decoded: {error} The raw JSON is in "
                 "info().result.",
                 id=self.id,
             ) from error
@@ -319,12 +317,12 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
 
     def _pending(self, timeout: float | None, reason: str) -> ResultPending:
         waited = f"after {timeout:g} s of waiting" if timeout else "yet"
-        return ResultPending(f"{self._name()} is not over {waited}. {reason}".rstrip(), id=self.id)
+        return ResultPending(f"{self._name()} has not finished {waited}. {reason}".rstrip(), id=self.id)
 
     def _unknown(self) -> UnknownJob:
         return UnknownJob(
-            f"Nobody knows job {self.id!r} at {self._source.broker.location}: it was never handed over there, or it "
-            "is over and forgotten.",
+            f"No job {self.id!r} in {self._source.broker.location}. It was never enqueued there, or its "
+            "record was removed.",
             id=self.id,
         )
 
@@ -333,9 +331,9 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
 
 
 class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
-    """A call that was checked and encoded, but not yet handed over."""
+    """A call that is checked and encoded, but not yet enqueued."""
 
-    #: As it will be handed over.
+    #: The message that will be enqueued.
     message: Message
 
     def __repr__(self) -> str:
@@ -355,8 +353,8 @@ def messages_of(prepared: Iterable[Prepared[Any]]) -> list[Message]:
         if error.name != "message":
             raise  # `prepared` may be a generator, with errors of its own
         raise UsageError(
-            f"One of the calls is of type {type(error.obj).__name__}. Give what task.prepare(...) returns, as in "
-            "app.enqueue_many([task.prepare(1), task.prepare(2)])."
+            f"One of the calls is of type {type(error.obj).__name__}. Pass the result of task.prepare(...), "
+            "as in app.enqueue_many([task.prepare(1), task.prepare(2)])."
         ) from None
 
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from dibs.brokers.contract import Broker, Consumer, Queue, State
+from dibs.brokers.contract import Broker, Consumer, PurgeState, Queue
 from dibs.errors import DibsError, JobExists, ReceiptLost, UsageError
 from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
@@ -79,7 +79,7 @@ class Machine(RuleBasedStateMachine):
         getattr(self, f"_{verb}")(self._random)
 
     def _purge_all(self) -> None:
-        states: tuple[State, ...] = ("delayed", "ready") if self.capabilities.counts_held else ("ready",)
+        states: tuple[PurgeState, ...] = ("delayed", "ready") if self.capabilities.counts_held else ("ready",)
         for queue, state in itertools.product(self.queues, states):
             self.brokers[0].purge(queue, state=state)
         for queue in self.queues:

@@ -311,13 +311,13 @@ def test_a_worker_whose_lock_file_was_removed_makes_another_and_is_taken_over_fr
     gate = stage.hold(doomed)
 
     shutil.rmtree(f"{stage.world.path}-run")
-    until(lambda: "it has made another one" in doomed.log)
+    until(lambda: "it created a new one" in doomed.log)
     other = stage.worker("-p", "1")
     doomed.kill()
     gate.touch()
 
     until(lambda: [event.key for event in stage.events("end")] == ["held"])
-    until(lambda: "A worker died, its jobs go to others" in other.log)
+    until(lambda: "A worker died; its jobs were requeued" in other.log)
     stage.enqueue("work", "after")
     stage.wait_for("end", 2)
 
@@ -372,7 +372,7 @@ consumer.settle([(delivery, Done())])
 
 def test_a_process_stopped_in_the_line_holds_nobody_up(stage: SqliteStage) -> None:
     worker = stage.worker("-p", "1")
-    script = "with broker._open().store.line.turn(time.monotonic() + 60): say('inside'); sys.stdin.read()"
+    script = "with broker._open().store.fair_lock.turn(time.monotonic() + 60): say('inside'); sys.stdin.read()"
     with Process(stage.world.url, script) as stopped:
         assert stopped.heard() == "inside"
         stopped.stop()

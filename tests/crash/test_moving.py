@@ -331,7 +331,7 @@ def test_a_second_mover_is_refused(any_route: Route) -> None:
     with closing(any_route.origin.source()) as first:  # type: ignore[attr-defined]  # not part of `Broker`
         first.begin()
 
-        with pytest.raises(BrokerBusy, match="Somebody else is moving"):
+        with pytest.raises(BrokerBusy, match="is moving jobs"):
             any_route.mover().run(["mail"])
 
     any_route.mover().run(["mail"])

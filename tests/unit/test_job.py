@@ -207,7 +207,7 @@ def test_a_result_that_does_not_fit_the_annotation_is_told(app: Dibs) -> None:
     job = ended(app, work)
 
     with pytest.raises(
-        ResultNotKept, match=r"can't be read: The result of task work: Expected `int`, got `str`"
+        ResultNotKept, match=r"cannot be decoded: The result of task work: Expected `int`, got `str`"
     ) as e:
         job.result()
     assert e.value.id == job.id
@@ -302,7 +302,7 @@ def test_a_job_that_is_not_over_in_time_is_named_with_the_time(app: Dibs, timeou
     job = app.task(name="work")(lambda: None).enqueue()
 
     said = f"after {timeout:g} s" if timeout else "yet"
-    with pytest.raises(ResultPending, match=f"{job.id} of task work is not over {said}") as caught:
+    with pytest.raises(ResultPending, match=f"{job.id} of task work has not finished {said}") as caught:
         job.result(timeout)
     assert isinstance(caught.value, TimeoutError)
     with pytest.raises(ResultPending):
@@ -377,7 +377,7 @@ def test_an_expired_result_is_forgotten(app: Dibs) -> None:
     job = ended(app, lambda: 7, keep=0)
 
     for timeout in (None, 0):
-        with pytest.raises(ResultNotKept, match="nothing of it is kept"):
+        with pytest.raises(ResultNotKept, match="its record is gone"):
             job.result(timeout)
     with pytest.raises(UnknownJob):
         app.job(job.id).result()
@@ -471,7 +471,7 @@ def test_of_a_private_job_nothing_is_told(app: Dibs) -> None:
 
     with pytest.raises(ResultNotKept, match="private"):
         done.result()
-    with pytest.raises(JobFailed, match=r"is dead \(failed\), and .*private") as caught:
+    with pytest.raises(JobFailed, match=r"is dead \(failed\); .*private") as caught:
         dead.result()
     assert "secret" not in f"{caught.value} {caught.value.traceback} {done.info()} {dead.info()}"
 

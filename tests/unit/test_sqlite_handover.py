@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sqlite import SqliteBroker, commits, files, heirs
+from dibs.brokers.sqlite import SqliteBroker, commits, files, forking
 from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
@@ -364,7 +364,7 @@ def test_a_fork_while_a_thread_is_sending_does_not_block_the_child(world: Sqlite
     broker = world.open()
     broker.send([job("a")])
 
-    with broker._open().commits.turn, broker._open().store.lending, broker._open().store.line.mutex:
+    with broker._open().commits.turn, broker._open().store.lending, broker._open().store.fair_lock.mutex:
         code = in_fork(lambda: broker.send([job("a", b"child")]))
 
     assert code == 0
@@ -437,8 +437,8 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
 
 
 def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world, monkeypatch):
-    monkeypatch.setattr(heirs, "_SOME_PATIENCE", 0.0)
-    monkeypatch.setattr(heirs, "_LONG_PATIENCE", 3600.0)
+    monkeypatch.setattr(forking, "_SOME_PATIENCE", 0.0)
+    monkeypatch.setattr(forking, "_LONG_PATIENCE", 3600.0)
     broker = world.open()
     broker.send([job("a")])
     statements = []
@@ -783,6 +783,6 @@ def test_a_commit_that_fails_behind_its_last_write_leaves_a_doubt_and_says_so(
     monkeypatch.setattr(broker._open().store, "run_alone", fail)
 
     for ids in (["doubtful"], ["doubtful", "as well"]):
-        with pytest.raises(HandoverUncertain, match="nobody can tell whether they are stored") as doubt:
+        with pytest.raises(HandoverUncertain, match="may or may not be stored") as doubt:
             broker.send([job("a", id=each) for each in ids])
         assert doubt.value.ids == tuple(ids)

@@ -246,7 +246,7 @@ def test_a_worker_whose_lock_file_can_not_be_opened_is_left_alone(
             consumer = broker.consume(["a"], limit=9)
             assert len(receive(consumer, 9, within=0.3)) == 1
 
-        assert "can't be opened" in caplog.text
+        assert "unreadable" in caplog.text
 
 
 def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.LogCaptureFixture) -> None:
@@ -258,7 +258,7 @@ def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.Lo
         consumer._membership._next_look = 0.0
         consumer.receive(0)
 
-    assert caplog.text.count("it has made another one") == 1
+    assert caplog.text.count("it created a new one") == 1
     (row,) = consumer._connection.execute("SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers")
     with examine(broker._open().store.directory, Worker(*row)) as standing:
         assert standing is Standing.ALIVE

@@ -93,7 +93,7 @@ def test_a_foreign_database_is_refused_unless_it_may_be_shared(world: SqliteWorl
         connection.execute("CREATE TABLE users (name)")
     connection.close()
 
-    with pytest.raises(StoreUnusable, match=r"not dibs'.*users.*share=1"):
+    with pytest.raises(StoreUnusable, match=r"another program's.*users.*share=1"):
         world.open().send([job("a")])
 
     world.url += "?share=1"
@@ -391,7 +391,7 @@ def test_a_process_stopped_in_the_line_is_passed_over(world: SqliteWorld) -> Non
     broker.send([job("a")])
     script = """
 import time
-with broker._open().store.line.turn(time.monotonic() + 10):
+with broker._open().store.fair_lock.turn(time.monotonic() + 10):
     say("inside")
     sys.stdin.read()
 """

@@ -10,6 +10,7 @@ from dibs.brokers.contract import Broker
 from dibs.errors import BadURL
 from dibs.model import settings
 from dibs.model.url import FILE_OPTIONS, Address, parse
+from dibs.text.extras import install_command
 
 
 def read(url: str) -> Address:
@@ -25,7 +26,8 @@ def read(url: str) -> Address:
 
         if find_spec("pika") is None:
             raise BadURL(
-                "amqp:// URLs need the RabbitMQ client, which is not installed: pip install 'dibs[rabbitmq]'."
+                "amqp:// URLs need the RabbitMQ client, which is not installed. "
+                f"Install it: {install_command('rabbitmq')}"
             )
         files = {name: _absolute(path) for name in FILE_OPTIONS if (path := address.options.get(name))}
         return msgspec.structs.replace(address, options=address.options | files)

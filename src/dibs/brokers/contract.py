@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _QUICK_ANSWER = 0.02
 
 #: What can be purged.
-State = Literal["ready", "delayed"]
+PurgeState = Literal["ready", "delayed"]
 
 #: What a broker can say of a job that it is asked to cancel. "cancelled": it waited, and is cancelled. "requested":
 #: the request is stored; a worker carries it out, should the job not be over before. "over": it is done, dead or
@@ -93,7 +93,7 @@ class Queue(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """What a queue holds at this moment. None: the broker can't count it."""
+    """The current counts of a queue. RabbitMQ cannot count `running` and `delayed`, which are None there."""
 
     name: str
     ready: int
@@ -102,7 +102,7 @@ class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
     dead: int
     #: Consumers that are connected now.
     consumers: int
-    #: Nothing of it is started, until it is resumed.
+    #: No job of the queue starts until it is resumed.
     is_paused: bool = False
 
 
@@ -267,7 +267,7 @@ class Broker(Protocol):
         """Delete the dead letters that are meant, for good. Returns how many."""
         ...
 
-    def purge(self, queue: str, *, state: State) -> int:
+    def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state, never what is running. Returns how many.
 
         Raises:

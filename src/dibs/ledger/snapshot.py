@@ -1,4 +1,4 @@
-"""What a worker says of itself, about once a second. Costs by the worker, not by the job. Times are ms since 1970."""
+"""The report that a worker publishes about once a second. Times are ms since 1970."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dibs.ledger.life import Progress
 
 
 class Running(msgspec.Struct, frozen=True, kw_only=True):
-    """A job that an executor has: one of its slots' worth is running, the rest is about to."""
+    """A job that an executor runs or is about to run."""
 
     id: str
     task: str | None
@@ -32,33 +32,34 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     state: str
     #: The longest running first; at most 100 of them.
     running: list[Running] = []
-    #: How many it has, those left out included.
+    #: The number of its jobs, including those that `running` omits.
     held: int = 0
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """One worker at one moment."""
+    """A worker's latest report. Times are ms since 1970."""
 
     #: `host:pid`, as in the record of a run.
     worker: str
     host: str
     pid: int
-    #: Of dibs.
+    #: The version of dibs.
     version: str
     app: str
     started: int
-    #: When this was said.
+    #: The time of this report.
     at: int
     #: Without the namespace.
     queues: list[str]
-    #: The tasks that it knows; None: it did not say, as older versions don't.
+    #: The registered tasks; None for an older worker.
     tasks: list[str] | None = None
     #: How many jobs it can run at a time.
     slots: int
+    #: Each has `pid`, `memory_bytes` and `running`: jobs with `id`, `task`, `queue`, `since` and `progress`.
     executors: list[ExecutorInfo] = []
     #: Outcomes since it started, by kind: "done", "retry", "dead", "cancelled".
     ended: dict[str, int] = {}
     #: Resident set size of the supervisor.
     memory_bytes: int = 0
-    #: It takes nothing new on.
+    #: The worker is stopping and takes no more jobs.
     is_ending: bool = False

@@ -20,7 +20,7 @@ from dibs.model.message import Message, now_ms
 from dibs.outcome import DeadLetter
 
 #: What is carried. Running jobs stay with their worker.
-State = Literal["ready", "delayed", "dead"]
+MoveState = Literal["ready", "delayed", "dead"]
 
 
 #: The most messages of a batch, and about how many bytes it has at the most.
@@ -110,7 +110,7 @@ class Source(Protocol):
         """
         ...
 
-    def queues(self, names: Collection[str]) -> dict[str, dict[State, int | None]]:
+    def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
         """Return how many messages each queue has to carry, by state; None: can't be counted.
 
         Args:
@@ -129,7 +129,7 @@ class Source(Protocol):
         """Yield, in batches, what movers that died had marked. Empty where marks don't outlive them."""
         ...
 
-    def take(self, queues: Sequence[str], state: State) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
         """Yield batches of what is in that state, out of others' sight, until there is no more, or stragglers only.
 
         When it ends or is closed, what was neither let go of nor left in doubt goes back to where it was.

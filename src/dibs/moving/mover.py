@@ -12,11 +12,11 @@ from contextlib import closing
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
-from dibs.moving.ends import Movable, Piece, Sink, Source, State
+from dibs.moving.ends import Movable, MoveState, Piece, Sink, Source
 from dibs.moving.tally import Refused, Tally
 
 #: Ready ones a second time: what was delayed may have become ready while the delayed were on their way.
-_ORDER: tuple[State, ...] = ("ready", "delayed", "ready", "dead")
+_ORDER: tuple[MoveState, ...] = ("ready", "delayed", "ready", "dead")
 #: Seconds between looks at the source, where it is waited for.
 _PAUSE = 0.5
 
@@ -47,7 +47,7 @@ class Mover:
         """
         for broker in (origin, target):
             if not isinstance(broker, Movable):
-                raise UsageError(f"{broker.location} is in one process alone: there is nothing to move from or to.")
+                raise UsageError(f"{broker.location} exists only inside one process, so there is nothing to move.")
         self._origin, self._target = origin, target
         self._types = types
         self._on_doubt, self._on_progress = on_doubt, on_progress
@@ -64,7 +64,7 @@ class Mover:
         """Whether `stop` was called."""
         return self._stopped.is_set()
 
-    def look(self, names: Collection[str]) -> tuple[dict[str, dict[State, int | None]], dict[str, int | None]]:
+    def look(self, names: Collection[str]) -> tuple[dict[str, dict[MoveState, int | None]], dict[str, int | None]]:
         """Return what there is to carry, by queue and state, and how many jobs of each queue are running.
 
         Raises:
@@ -94,7 +94,7 @@ class Mover:
             queues = sorted(source.queues(names))
             if waits and None in source.running(queues).values():
                 raise UsageError(
-                    f"{self._origin.location} can't tell what is running, so that can't be waited for. Stop its "
+                    f"{self._origin.location} cannot count running jobs, so dibs cannot wait for them. Stop its "
                     "workers, then run this again without --wait."
                 )
             sink.begin(source.mark)
@@ -133,7 +133,7 @@ class Mover:
             if info.is_paused and info.name in queues:
                 self._target.pause(info.name)
 
-    def _carry(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: State | None) -> None:
+    def _carry(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None) -> None:
         self._make_queues(pieces)
         rest = self._settle_doubts(source, sink, pieces, state)
         if rest:
@@ -141,7 +141,7 @@ class Mover:
         self._on_progress(self.tally)
 
     def _settle_doubts(
-        self, source: Source, sink: Sink, pieces: Sequence[Piece], state: State | None
+        self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None
     ) -> Sequence[Piece]:
         """Let go of those that are in the target already; return the others, and name those that may be."""
         doubtful = [piece for piece in pieces if piece.is_doubtful]
@@ -159,7 +159,7 @@ class Mover:
             self.tally.possibly_twice += [piece.id for piece in unknown]
         return rest
 
-    def _store(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: State | None) -> None:
+    def _store(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None) -> None:
         pieces = self._refuse(source, pieces, {piece.id: piece.flaw for piece in pieces if piece.flaw})
         if not pieces:
             return
@@ -185,7 +185,7 @@ class Mover:
         source.give_back([piece for piece in pieces if piece.id in refused])
         return [piece for piece in pieces if piece.id not in refused]
 
-    def _finish(self, source: Source, sink: Sink, stored: Sequence[Piece], state: State | None) -> None:
+    def _finish(self, source: Source, sink: Sink, stored: Sequence[Piece], state: MoveState | None) -> None:
         if not stored:
             return
         try:

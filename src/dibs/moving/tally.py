@@ -8,10 +8,10 @@ from typing import Any
 
 import msgspec
 
-from dibs.moving.ends import Piece, State
+from dibs.moving.ends import MoveState, Piece
 
 #: In the order in which they are shown.
-STATES: tuple[State, ...] = ("ready", "delayed", "dead")
+STATES: tuple[MoveState, ...] = ("ready", "delayed", "dead")
 
 
 class Refused(msgspec.Struct, frozen=True):
@@ -27,9 +27,9 @@ class Tally:
 
     def __init__(self) -> None:
         #: Stored in the target and gone from the source, by queue and state.
-        self.moved: Counter[tuple[str, State]] = Counter()
+        self.moved: Counter[tuple[str, MoveState]] = Counter()
         #: Found in the target, where a mover that died had brought them; gone from the source now.
-        self.arrived: Counter[tuple[str, State]] = Counter()
+        self.arrived: Counter[tuple[str, MoveState]] = Counter()
         #: Sent though nobody can tell whether a mover that died had sent them.
         self.possibly_twice: list[str] = []
         #: Nobody can tell whether the target has them: the next run looks.
@@ -41,7 +41,9 @@ class Tally:
         """How many were carried in all."""
         return self.moved.total() + self.arrived.total()
 
-    def count(self, counter: Counter[tuple[str, State]], pieces: Sequence[Piece], state: State | None) -> None:
+    def count(
+        self, counter: Counter[tuple[str, MoveState]], pieces: Sequence[Piece], state: MoveState | None
+    ) -> None:
         """Count pieces of that state; None: of whatever state each has."""
         counter.update((piece.message.queue, state or state_of(piece)) for piece in pieces)
 
@@ -64,7 +66,7 @@ class Tally:
         ]
 
 
-def state_of(piece: Piece) -> State:
+def state_of(piece: Piece) -> MoveState:
     """Return the state in which a piece will be stored, but for the time that it takes."""
     if piece.letter is not None:
         return "dead"

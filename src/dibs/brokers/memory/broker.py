@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Generator, Sequence
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
 from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.ledger import MemoryLedger
@@ -144,7 +144,7 @@ class MemoryBroker:
         with self._store.open() as store:
             return store.delete(_select_dead(store, queue, selection))
 
-    def purge(self, queue: str, *, state: State) -> int:
+    def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state."""
         with self._store.open() as store:
             return store.delete(store.select(queue, state))

@@ -1,14 +1,11 @@
 """The SQLite broker: one file in WAL mode that producers and workers on one machine open directly.
 
-What an app holds:         broker, and behind it opened (what one process has open), commits (sends of many threads
-                           share an fsync), foreign (jobs in the user's transaction), counts (what queues hold), dead
-                           (what was set aside), ledger (what became of a job) and waiting (for its end)
-What a supervisor holds:   consumer, and behind it claims (ready to running, and what came of it), cancels (what is to
-                           be cancelled), liveness (who is dead, and taking over), ring (noticing a death at once),
-                           wake (waking who waits for jobs)
-What both stand on:        store (the file as one process has it open), migration (of an older one), line (waiting for
-                           the write lock), rows (a message as a row of dibs.ledger's tables), owner (whose the files
-                           beside it are), errors, filesystem and locks (what can be wrong, in words)
+An app uses:     broker, opened (a process's connections), commits (threads share an fsync), foreign (`enqueue_in`),
+                 counts, dead (dead letters), ledger, waiting (for results), moving, examination (`dibs doctor`)
+A worker uses:   consumer, claims (claim and settle), cancels, liveness (recovery from dead workers), ring (notices a
+                 death at once), wake (wakes idle workers), depths (statistics)
+Both use:        store (the open file), rows (a message as a row), transactions, fairlock, checkpoints, forking,
+                 migration, errors, and the checks in deadlocks, files, filesystem, locks, owner and place
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from collections.abc import Collection, Generator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
 from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
@@ -185,7 +185,7 @@ class SqliteBroker:
             self._open().erase_log()
         return count
 
-    def purge(self, queue: str, *, state: State) -> int:
+    def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` in that state."""
         opened = self._open()
         with opened.connection() as connection:
@@ -308,7 +308,7 @@ class SqliteBroker:
             if found is None:
                 names = tables.queues(connection, prefix=self._prefix)
                 close = " or ".join(map(repr, nearest(queue, names)))
-                advice = f"Did you mean {close}?" if close else "`dibs queues` lists those that exist."
+                advice = f"Did you mean {close}?" if close else "List the queues with: dibs queues"
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")
         return stored
 
@@ -319,8 +319,8 @@ class SqliteBroker:
         for message in messages:
             if len(message.body) > _BODY_BYTES:
                 raise MessageTooLarge(
-                    f"Message {message.id} has {len(message.body)} bytes; SQLite takes at most {_BODY_BYTES}. "
-                    "Nothing of the call was stored. Keep large data elsewhere and send its place."
+                    f"Message {message.id} has {len(message.body)} bytes; SQLite accepts at most {_BODY_BYTES}. "
+                    "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
         queues = {self._prefix + message.queue for message in messages}
         return Handover(messages, queues, size, others=[rows.to_row(message, self._prefix) for message in messages])

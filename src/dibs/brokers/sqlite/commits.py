@@ -166,8 +166,8 @@ class Commits:
             self._waiting.remove(handover)
         except ValueError:
             raise HandoverUncertain(
-                f"Another thread has been storing these jobs in {self._store.path} for {self._timeout:g} s and is "
-                "not back yet. Hand them over again with the same ids.",
+                f"Another thread has been storing these jobs in {self._store.path} for {self._timeout:g} s and "
+                "has not finished. Enqueue them again with the same ids.",
                 ids=handover.ids,
             ) from None
         raise BrokerBusy(
@@ -315,8 +315,8 @@ def outcome_of(handover: Handover, path: Path, error: DibsError) -> DibsError:
 
 def _doubt(handover: Handover, path: Path, cause: BaseException | None) -> HandoverUncertain:
     doubt = HandoverUncertain(
-        f"The disk of {path} failed while jobs were committed ({cause}): nobody can tell whether they are stored. "
-        "Look at the system's log and at the space that is left; hand them over again with the same ids.",
+        f"The disk of {path} failed during a commit ({cause}), so the jobs may or may not be stored. "
+        "Check the system log and the free space, then enqueue them again with the same ids.",
         ids=handover.ids,
     )
     doubt.__cause__ = cause
@@ -328,11 +328,11 @@ def _fault(
 ) -> DibsError:
     """Return what is wrong with the messages themselves."""
     if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CONSTRAINT_UNIQUE:
-        return UsageError(f"A message has a field of a wrong type or size: {error}. Nothing of the call was stored.")
+        return UsageError(f"A message has a field of a wrong type or size: {error}. Nothing was stored.")
     ids = handover.ids
     taken = {job_id for (job_id,) in connection.execute(_TAKEN, (json.dumps(ids),))}
     twice = {job_id for job_id, count in Counter(ids).items() if count > 1}
     names = sorted(taken | twice)
     listed = ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
-    how = "in use already" if taken else "given twice in one call"
-    return JobExists(f"Job ids {how} in {path}: {listed}. Nothing of the call was stored.", ids=names)
+    how = "already in use" if taken else "given twice in one call"
+    return JobExists(f"Job ids {how} in {path}: {listed}. Nothing was stored.", ids=names)

@@ -6,7 +6,7 @@ import json
 import sqlite3
 from collections import Counter
 
-from dibs.brokers.contract import QueueInfo, State
+from dibs.brokers.contract import PurgeState, QueueInfo
 from dibs.brokers.sqlite.dead import BATCH
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
 from dibs.brokers.sqlite.store import Store
@@ -54,7 +54,7 @@ def queues(store: Store, connection: sqlite3.Connection, *, prefix: str) -> list
     ]
 
 
-def purge(store: Store, connection: sqlite3.Connection, waiters: Waiters, queue: str, state: State) -> int:
+def purge(store: Store, connection: sqlite3.Connection, waiters: Waiters, queue: str, state: PurgeState) -> int:
     """Delete all messages of `queue` in that state; returns how many."""
     count = 0
     while True:

@@ -13,9 +13,9 @@ from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
 _TEXTS = {
     sqlite3.SQLITE_NOTADB: "{path} is not an SQLite database. Name another file in DIBS_URL, or move this one away.",
     sqlite3.SQLITE_CORRUPT: (
-        "{path} is damaged ({error}). Stop all workers and producers, and keep a copy of the file, of its -wal and "
-        "its -shm. Save what can be read (`dibs doctor --deep` has the command), or move all three away and restore "
-        "a backup."
+        "{path} is damaged ({error}). Stop all workers and producers, and copy the file with its -wal "
+        "and -shm. Then move all three away and restore a backup, or get the command that recovers the "
+        "readable jobs from: dibs doctor --deep"
     ),
     sqlite3.SQLITE_READONLY: (
         "{path} can't be written ({error}). dibs needs write access to the file, to the files beside it that begin "
@@ -26,10 +26,10 @@ _TEXTS = {
         "{path} can't be opened ({error}). It, the files beside it that begin with the same name and their "
         "directory must exist and be writable for this user."
     ),
-    sqlite3.SQLITE_FULL: "The disk of {path} is full: nothing was stored. Free some space and go on; no job is lost.",
+    sqlite3.SQLITE_FULL: "The disk of {path} is full: nothing was stored. Free some space and retry; no job is lost.",
     sqlite3.SQLITE_IOERR: (
-        "The disk of {path} reports an error ({error}, {name}): nothing was stored. Look at the space that is left, "
-        "at quotas and limits, at the system's log, and whether its -wal was removed."
+        "The disk of {path} reports an error ({error}, {name}): nothing was stored. Check the free "
+        "space, quotas, limits and the system log, and whether the -wal file was removed."
     ),
     sqlite3.SQLITE_TOOBIG: "SQLite refuses a value for {path} as too large ({error}).",
 }
@@ -57,8 +57,8 @@ def translated(path: Path) -> Iterator[None]:
 def replaced(path: Path) -> StoreGone:
     """Return what says that another file has come to stand at `path`, or none."""
     return StoreGone(
-        f"{path} was removed or replaced while it was open: nothing was stored. Producers open the new file by "
-        "themselves with the next call; restart the workers."
+        f"{path} was removed or replaced while it was open: nothing was stored. Producers open the new "
+        "file on their next call; restart the workers."
     )
 
 

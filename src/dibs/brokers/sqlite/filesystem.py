@@ -68,9 +68,9 @@ def check_mount(path: Path) -> None:
     escaped = re.sub(r"[ \t\n\\]", lambda match: f"\\{ord(match[0]):03o}", str(path))
     if any(line.split(" ", 5)[4] == escaped for line in _read_mounts().splitlines()):
         raise StoreUnusable(
-            f"{path} is mounted by itself: the -wal beside it, in which the newest jobs stand, is lost with this "
-            "container, and a second one corrupts the file. Mount its directory instead, or add ?unsafe_fs=1 if "
-            "neither can happen."
+            f"{path} is mounted by itself. Its -wal file, which holds the newest jobs, is lost with this "
+            "container, and a second container corrupts the database. Mount its directory instead, or add "
+            "?unsafe_fs=1 if neither can happen."
         )
 
 

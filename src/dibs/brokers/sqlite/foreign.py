@@ -119,8 +119,8 @@ def _begin(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
         return False
     if connection.isolation_level is None or getattr(connection, "autocommit", False) is True:
         raise UsageError(
-            "The connection commits by itself and is in no transaction, so there is nothing that the jobs could be "
-            "stored along with. Execute BEGIN first."
+            "The connection is in autocommit mode and has no open transaction for the jobs to join. Execute "
+            "BEGIN first."
         )
     cursor.execute("BEGIN IMMEDIATE")
     return True

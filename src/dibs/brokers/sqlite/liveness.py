@@ -227,8 +227,8 @@ class Membership:
         old, self.lock = self.lock, descriptor
         os.close(old)
         _LOG.warning(
-            "This worker's lock file was removed or replaced; it has made another one. Others may notice its death, "
-            "and it new jobs, seconds late until it is restarted: worker=%d lock=%s",
+            "This worker's lock file was removed or replaced, so it created a new one. Until it restarts, "
+            "new jobs and its own death may be noticed seconds late. worker=%d lock=%s",
             self.id,
             lock_path(self._store.directory, self.id),
         )
@@ -245,8 +245,8 @@ class Membership:
         if standing is Standing.UNKNOWN and worker.id not in self._reported:
             self._reported.add(worker.id)
             _LOG.warning(
-                "Nobody can tell whether a worker lives: its lock file is missing, was replaced or can't be opened. "
-                "It keeps its jobs until it stops. worker=%d host=%s pid=%d lock=%s If it is dead, run: %s",
+                "Nobody can tell whether a worker lives: its lock file is missing, replaced or unreadable. It "
+                "keeps its jobs until it stops. worker=%d host=%s pid=%d lock=%s If it is dead, run: %s",
                 worker.id,
                 worker.host,
                 worker.pid,
@@ -267,7 +267,7 @@ class Membership:
         self._waiters.wake(cancelled)
         if queues:
             _LOG.warning(
-                "A worker died, its jobs go to others: worker=%d host=%s pid=%d jobs=%d",
+                "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d",
                 worker.id,
                 worker.host,
                 worker.pid,

@@ -27,7 +27,7 @@ from dibs.brokers.sqlite.owner import open_file
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, UnknownQueue
 from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms
-from dibs.moving.ends import BATCH, BATCH_BYTES, Arrivals, Piece, State, apart, new_mark
+from dibs.moving.ends import BATCH, BATCH_BYTES, Arrivals, MoveState, Piece, apart, new_mark
 
 
 class _Marked(rows.JobRow):
@@ -38,12 +38,12 @@ class _Marked(rows.JobRow):
 
 
 #: States as they are stored; a marked row's receipt ends with the one that it had.
-_STATES: dict[State, int] = {"ready": 0, "delayed": 1, "dead": 3}
+_STATES: dict[MoveState, int] = {"ready": 0, "delayed": 1, "dead": 3}
 _STATE_BITS = 2
 
 _SIZE = "ifnull((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
 #: Those of the states' indexes.
-_ORDERS: dict[State, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
+_ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
 # Each is served by its state's index, in its order.
 _NEXT = {
     state: f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
@@ -118,22 +118,22 @@ class SqliteSource:
             except BlockingIOError as error:
                 os.close(descriptor)
                 raise BrokerBusy(
-                    f"Somebody else is moving jobs from {store.path}. Wait until they are done, or end them."
+                    f"Another process is moving jobs from {store.path}. Wait until it has finished, or stop it."
                 ) from error
         self._lock = descriptor
 
-    def queues(self, names: Collection[str]) -> dict[str, dict[State, int | None]]:
+    def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
         """Return what there is of each queue; what movers that died had marked counts as what it was."""
         infos = {info.name: info for info in self._count(()) if not names or info.name in names}
         for name in names:
             if name not in infos:
                 raise UnknownQueue(
-                    f"There is no queue {name!r} in {self._open().store.path}. `dibs queues` lists those that exist."
+                    f"There is no queue {name!r} in {self._open().store.path}. List the queues with: dibs queues"
                 )
-        found: dict[str, dict[State, int | None]] = {
+        found: dict[str, dict[MoveState, int | None]] = {
             name: {"ready": info.ready, "delayed": info.delayed, "dead": info.dead} for name, info in infos.items()
         }
-        states: dict[int, State] = {number: state for state, number in _STATES.items()}
+        states: dict[int, MoveState] = {number: state for state, number in _STATES.items()}
         for stored, number, count in self._select(_COUNT_MARKED):
             queue = stored.removeprefix(self._prefix)
             if stored.startswith(self._prefix) and queue in found and number in states:
@@ -158,7 +158,7 @@ class SqliteSource:
         finally:
             self._release()
 
-    def take(self, queues: Sequence[str], state: State) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
         """Yield what is in that state, queue by queue, in the order in which it would be claimed."""
         if state == "ready" and self._select(_COUNT_RUNNING):
             self._take_over()
@@ -177,8 +177,8 @@ class SqliteSource:
             gone = connection.execute(_LET_GO, (_places(pieces),)).fetchall()
             if len(gone) != len(pieces):
                 raise BrokerError(
-                    f"{len(pieces) - len(gone)} of {len(pieces)} jobs that were moved are not in {opened.store.path} "
-                    "as they were left. Another program has changed the file: compare both sides by hand."
+                    f"Another program changed {len(pieces) - len(gone)} of {len(pieces)} jobs in {opened.store.path} "
+                    "during the move. Compare the source and the target by hand."
                 )
             forgetting.forget(connection, ids)
             connection.execute(_FORGET, (_ids(pieces),))  # of how they came here, should their mover have died then
@@ -209,7 +209,7 @@ class SqliteSource:
         with closing(SqliteConsumer(opened.store, opened.board, opened.waiters, (), prefix=self._prefix)) as consumer:
             consumer.receive(0)
 
-    def _mark_next(self, stored: str, state: State) -> list[Piece]:
+    def _mark_next(self, stored: str, state: MoveState) -> list[Piece]:
         opened = self._open()
         with opened.connection() as connection:
             with opened.store.read():
@@ -316,7 +316,7 @@ class SqliteSink:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CONSTRAINT_UNIQUE:
                 return f"A field has a wrong type or size: {error}."
             if not self._is_same(connection, piece):
-                return f"Its id is in use in {self._path} already, by another job."
+                return f"Its id is in use by another job in {self._path}."
         return None
 
     def _is_same(self, connection: sqlite3.Connection, piece: Piece) -> bool:

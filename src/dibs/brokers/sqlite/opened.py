@@ -41,7 +41,7 @@ class Opened:
 
     def is_held(self) -> bool:
         """Tell whether the calling thread holds a lock that a send may need."""
-        return is_held(self.commits.turn) or is_held(self.store.line.mutex) or is_held(self.store.lending)
+        return is_held(self.commits.turn) or is_held(self.store.fair_lock.mutex) or is_held(self.store.lending)
 
     @contextmanager
     def connection(self) -> Iterator[sqlite3.Connection]:

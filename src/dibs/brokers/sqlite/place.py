@@ -34,12 +34,12 @@ def check_place(path: Path, *, may_create: bool) -> None:
     if path.is_dir():
         raise StoreUnusable(f"{path} is a directory. Name a file in DIBS_URL, such as sqlite:///{path}/dibs.db.")
     if not path.parent.is_dir():
-        raise StoreUnusable(f"The directory {path.parent} does not exist. Make it, or correct DIBS_URL.")
+        raise StoreUnusable(f"The directory {path.parent} does not exist. Create it, or correct DIBS_URL.")
     if path.exists():
         return
     if not may_create:
         raise StoreUnusable(
-            f"There is no database {path}. Start a worker, which makes it, or set DIBS_URL to the one that you mean."
+            f"There is no database {path}. Start a worker to create it, or set DIBS_URL to an existing file."
         )
     with translated(path):
         # SQLite gives the -wal and -shm files the database's own mode.

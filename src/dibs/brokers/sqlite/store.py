@@ -18,13 +18,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal, NoReturn
 
-from dibs.brokers.sqlite import heirs, migration
+from dibs.brokers.sqlite import forking, migration
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
 from dibs.brokers.sqlite.errors import FAULTS, Busy, is_busy, replaced, torn, translate, translated
+from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
-from dibs.brokers.sqlite.line import Line
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.owner import make_directory
 from dibs.brokers.sqlite.place import check_place
@@ -70,7 +70,7 @@ class Store:
         with translated(self.path):
             self._look()
             make_directory(self.directory, self.path)
-            self.line = Line(self.directory)
+            self.fair_lock = FairLock(self.directory)
             try:
                 #: Open as long as the store is, so that its WAL stays; takes the write lock while a checkpoint runs.
                 self._gate = self.connect(synchronous="FULL")
@@ -78,16 +78,16 @@ class Store:
             except BaseException:
                 for connection in self._connections:
                     connection.close()
-                self.line.close()
+                self.fair_lock.close()
                 raise
             self._gate.execute("PRAGMA busy_timeout = 0")
             self._files = Files(self.path)
             self._checkpoints = Checkpoints(self._gate, self._files, self.path)
         self.lending = threading.RLock()  # held by the thread that has the connection which all share
-        heirs.register(self, self.path, (self.lending, self.line.mutex))
+        forking.register(self, self.path, (self.lending, self.fair_lock.mutex))
         weakref.finalize(self, _spare, self._connections, self._files)
         # Not when Python ends: exit handlers may still hand jobs over.
-        weakref.finalize(self, _let_go, self._connections, self._files, self.line, self.pid).atexit = False
+        weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
 
     def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
         """Return a new connection. It ends with the store, or by `disconnect`. A hasty one never waits."""
@@ -124,7 +124,7 @@ class Store:
         timeout = self._patience(connection)
         deadline = time.monotonic() + timeout
         try:  # one context manager for all of it: a hand-over of one job feels each
-            self.line.enter(deadline, self.path if connection in self._hasty else None)
+            self.fair_lock.enter(deadline, self.path if connection in self._hasty else None)
             try:
                 try:
                     # Inside, as an interrupt that came while others had the lock is raised when it is had.
@@ -140,7 +140,7 @@ class Store:
                 self._checkpoints.count(connection, size)
             finally:
                 self.in_transaction.discard(connection)
-                self.line.leave()
+                self.fair_lock.leave()
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:
             self._refuse(error, connection, timeout)
 
@@ -166,7 +166,7 @@ class Store:
         if connection.in_transaction:
             return None
         try:
-            self.line.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
+            self.fair_lock.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
             try:
                 self._check_files()
                 cursor = connection.execute(statement, values)
@@ -177,7 +177,7 @@ class Store:
                     self.check_version(connection)
                 self._checkpoints.count(connection, size)
             finally:
-                self.line.leave()
+                self.fair_lock.leave()
         except FAULTS:
             raise
         except (Busy, StoreGone, sqlite3.Error, OSError) as error:
@@ -242,8 +242,9 @@ class Store:
         found = schema.read_version(connection)
         if found != SCHEMA_VERSION:
             raise StoreGone(
-                f"{self.path} was changed to schema version {found} while it was open; this process knows version "
-                f"{SCHEMA_VERSION}. Nothing was stored. Restart it with the dibs that changed the file."
+                f"{self.path} was changed to schema version {found} while it was open; this process supports "
+                f"version {SCHEMA_VERSION}. Nothing was stored. Restart it with the version of dibs that changed "
+                "the file."
             )
 
     def close(self) -> None:
@@ -255,8 +256,8 @@ class Store:
                 connection.close()
         self._connections.clear()
         self._files.close()
-        self.line.close()
-        heirs.unregister(self)
+        self.fair_lock.close()
+        forking.unregister(self)
 
     def abandon(self) -> None:
         """Forget, in a forked child, what is the parent's.
@@ -265,8 +266,8 @@ class Store:
         """
         _leave_open(self._connections)
         self._files.close()
-        self.line.forget()
-        heirs.unregister(self)
+        self.fair_lock.forget()
+        forking.unregister(self)
 
     def _check_files(self) -> None:
         """Raise if other files stand at the paths, or none."""
@@ -292,7 +293,7 @@ class Store:
             if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
                 refuse_deadlock(self.path)
                 deadline = time.monotonic() + self._timeout
-                with self.line.turn(deadline):
+                with self.fair_lock.turn(deadline):
                     check_owner(connection, self.path, may_share=may_share)
                     connection.execute("PRAGMA journal_mode = WAL")
                     try:
@@ -394,8 +395,8 @@ def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> 
     found = schema.read_version(connection)
     if found != SCHEMA_VERSION:
         raise StoreUnusable(
-            f"{path} has schema version {found}; this dibs knows version {SCHEMA_VERSION} only. Another "
-            "dibs has written it: use that one here, or name another file in DIBS_URL. Nothing was changed."
+            f"{path} has schema version {found}; this dibs supports only version {SCHEMA_VERSION}. Use the "
+            "version of dibs that wrote the file, or name another file in DIBS_URL. Nothing was changed."
         )
 
 
@@ -404,8 +405,8 @@ def check_owner(connection: sqlite3.Connection | sqlite3.Cursor, path: Path, *, 
     tables = sorted(name for (name,) in connection.execute(_TABLES))
     if tables and not may_share and not has_tables(connection):
         raise StoreUnusable(
-            f"{path} is a SQLite database but not dibs': it has the tables {', '.join(tables[:5])}. Name "
-            "another file in DIBS_URL, or add ?share=1 if dibs shall make its tables (dibs_…) in there."
+            f"{path} is another program's SQLite database: it has the tables {', '.join(tables[:5])}. Name "
+            "another file in DIBS_URL, or add ?share=1 to let dibs create its tables (dibs_…) in this one."
         )
 
 
@@ -419,8 +420,8 @@ def busy_text(path: Path, timeout: float) -> str:
         )
     who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
     return (
-        f"{path} was locked {who} for {timeout:g} s: nothing was stored. If that process is stopped, "
-        "let it go on or end it; else try again later."
+        f"{path} was locked {who} for {timeout:g} s: nothing was stored. If that process is suspended, "
+        "resume or end it. Otherwise try again later."
     )
 
 
@@ -435,13 +436,13 @@ def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
         _leave_open(connections)
 
 
-def _let_go(connections: Iterable[sqlite3.Connection], files: Files, line: Line, pid: int) -> None:
+def _let_go(connections: Iterable[sqlite3.Connection], files: Files, fair_lock: FairLock, pid: int) -> None:
     """Close the connections and files of a store that was garbage-collected."""
     if pid == os.getpid() and not files.is_torn():
         for connection in connections:
             connection.close()
     files.close()
-    line.forget()
+    fair_lock.forget()
 
 
 def _leave_open(connections: Iterable[sqlite3.Connection]) -> None:

@@ -17,7 +17,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.brokers.sqlite.heirs import NO_FORK
+from dibs.brokers.sqlite.forking import NO_FORK
 from dibs.brokers.sqlite.owner import open_fifo
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.wake import map_file, mask_of, poke
@@ -102,7 +102,7 @@ class Waiting:
         future: Future[Ending | None] = Future()
         with self._lock:
             if self._is_closed:
-                raise BrokerUnavailable(f"The broker of {self._store.path} was closed meanwhile.")
+                raise BrokerUnavailable(f"The broker of {self._store.path} is closed.")
             is_first = not self._futures
             self._futures.setdefault(id, []).append(future)
             self._mask |= mask_of([id])
@@ -127,7 +127,7 @@ class Waiting:
             self._waiters.write(self._slot, 0)
         self.abandon()
         self._store.disconnect(self._connection)
-        self._fail(BrokerUnavailable(f"The broker of {self._store.path} was closed while a job was waited for."))
+        self._fail(BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job."))
 
     def abandon(self) -> None:
         """Close the files. In a forked child nothing else is touched: the word and the slot are its parent's."""

@@ -1,11 +1,11 @@
-"""The line in front of the write lock.
+"""A fair lock in front of SQLite's write lock.
 
-SQLite's own waiting sleeps up to 100 ms between tries. Here the kernel wakes the next writer at once, and one who
-just had his turn can't jump ahead of it. The line is fairness only; SQLite's lock is correctness: whoever waits too
-long, because someone in the line was stopped or left a descriptor in a forked child, passes over it.
+SQLite sleeps up to 100 ms between tries. With this lock the kernel wakes the next writer at once, and the previous
+writer cannot overtake it. The lock only gives fairness; SQLite's own lock gives correctness. A writer therefore
+bypasses it after a timeout, for example if the holder is stopped or left a descriptor in a forked child.
 
-Two files, as the kernel gives a freed flock to whoever asks first: who waits for the line stands at the door, and
-behind him nobody comes in.
+It uses two files, because the kernel gives a free flock to the first process that asks. The next writer holds
+`door` while it waits for `line`, which keeps later writers out.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from dibs.brokers.sqlite.deadlocks import PATIENCE, refuse_deadlock, refuse_reen
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.owner import open_file
 
-#: How long one waits for those in front, in seconds. Turns take milliseconds, so they are not moving.
+#: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _PATIENCE = 1.0
-#: How long one waits once the line was found stuck, until it is seen moving again.
+#: The same while the lock is known to be stuck.
 _SHORT_PATIENCE = 0.01
 
 
-class Line:
-    """One process's place in front of one database. Shared by its threads."""
+class FairLock:
+    """One process's handle on the lock of one database. Thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         self._files = (directory / "door", directory / "line")
@@ -37,11 +37,10 @@ class Line:
         #: Held by the thread whose turn it is, or that waits for it.
         self.mutex = threading.RLock()
         self._patience = _PATIENCE
-        self._waiting: _Place | None = None
-        #: How this process has the turn, for the thread that holds the mutex: by its own files, by a place that was
-        #: waited for, or, where neither is set, because it passed over the line.
+        self._waiting: _Waiter | None = None
+        #: The lock is held through these files, or through a waiter. If neither is set, it was bypassed.
         self._is_mine = False
-        self._reached: _Place | None = None
+        self._reached: _Waiter | None = None
 
     @contextmanager
     def turn(self, deadline: float) -> Iterator[None]:
@@ -63,7 +62,7 @@ class Line:
         if not self.mutex.acquire(blocking=False):
             self._wait_for_mutex(deadline, database)
         try:
-            self._is_mine = self._step_in()
+            self._is_mine = self._try_lock()
             if not self._is_mine:
                 self._reached = self._wait(deadline)
         except BaseException:
@@ -71,7 +70,7 @@ class Line:
             raise
 
     def leave(self) -> None:
-        """Let the next one in."""
+        """Release the lock."""
         try:
             if self._is_mine:
                 fcntl.flock(self._line, fcntl.LOCK_UN)
@@ -89,7 +88,7 @@ class Line:
             self._door = self._line = -1
 
     def close(self) -> None:
-        """Leave for good."""
+        """Close the files once no thread holds the lock."""
         with self.mutex:
             self.forget()
 
@@ -101,8 +100,8 @@ class Line:
         if not self.mutex.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise Busy
 
-    def _step_in(self) -> bool:
-        """Take the turn if nobody else wants it."""
+    def _try_lock(self) -> bool:
+        """Take the lock if no other process holds it or waits for it."""
         try:
             fcntl.flock(self._door, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -116,39 +115,39 @@ class Line:
         self._patience = _PATIENCE
         return True
 
-    def _wait(self, deadline: float) -> _Place | None:
-        """Return the place whose turn it is, or None to pass over the line."""
-        place = self._waiting
-        if place is not None and place.is_over:  # reached since it was left standing: the line is moving
-            place, self._patience = None, _PATIENCE
-        if place is None:
+    def _wait(self, deadline: float) -> _Waiter | None:
+        """Return the waiter that got the lock, or None to bypass the lock."""
+        waiter = self._waiting
+        if waiter is not None and waiter.is_over:  # reached since it was left standing: the line is moving
+            waiter, self._patience = None, _PATIENCE
+        if waiter is None:
             try:
-                place = _Place(*self._files)
-            except OSError:  # someone removed the directory: who comes from now on stands in another line
+                waiter = _Waiter(*self._files)
+            except OSError:  # the directory was removed, so later processes lock other files
                 return None
             try:
-                place.start()
-            except RuntimeError:  # no thread is to be had, as when Python ends
-                place.close()
+                waiter.start()
+            except RuntimeError:  # no thread can start, as during shutdown
+                waiter.close()
                 return None
-            self._waiting = place
-        if place.wait(min(self._patience, max(0.0, deadline - time.monotonic()))):
+            self._waiting = waiter
+        if waiter.wait(min(self._patience, max(0.0, deadline - time.monotonic()))):
             self._waiting = None
             self._patience = _PATIENCE
-            return place
+            return waiter
         self._patience = _SHORT_PATIENCE
         return None
 
 
-class _Place(threading.Thread):
-    """A place in the line, held by a thread because flock knows no time limit.
+class _Waiter(threading.Thread):
+    """A thread that waits for the lock, because flock has no timeout.
 
-    One who passed over the line leaves his place standing and takes it up again the next time, so a line that is
-    stuck costs one thread, not one per try. A place that is reached while nobody wants it is given up.
+    A writer that bypassed the lock reuses its waiter the next time, so a stuck lock costs one thread in all. A waiter
+    that gets the lock when no writer wants it releases it.
     """
 
     def __init__(self, door: Path, line: Path) -> None:
-        super().__init__(name="dibs-line", daemon=True)
+        super().__init__(name="dibs-lock-waiter", daemon=True)
         self._door, self._line = open_file(door), open_file(line)
         self._changed = threading.Condition()
         self._is_wanted = True
@@ -162,7 +161,7 @@ class _Place(threading.Thread):
             fcntl.flock(self._door, fcntl.LOCK_EX)
             fcntl.flock(self._line, fcntl.LOCK_EX)
         finally:
-            _let_go(self._door)
+            _unlock(self._door)
             with self._changed:
                 self._is_reached = self._is_wanted
                 if not self._is_wanted:
@@ -170,12 +169,12 @@ class _Place(threading.Thread):
                 self._changed.notify_all()
 
     def wait(self, timeout: float) -> bool:
-        """Wait until the place is reached; False if that takes too long."""
+        """Wait for the lock. Return False after the timeout."""
         with self._changed:
             self._is_wanted = True
             try:
                 self._changed.wait_for(lambda: self._is_reached or self.is_over, timeout)
-            except BaseException:  # an interrupt: nobody will come for this place
+            except BaseException:  # an interrupt: nobody will come for this waiter
                 self._is_wanted = False
                 if self._is_reached:
                     self._give_up()
@@ -184,11 +183,11 @@ class _Place(threading.Thread):
             return self._is_reached
 
     def leave(self) -> None:
-        """Let the next one in."""
-        _let_go(self._line)
+        """Release the lock."""
+        _unlock(self._line)
 
     def close(self) -> None:
-        """Let go of a place that was never taken."""
+        """Close the files of a waiter that never started."""
         os.close(self._door)
         os.close(self._line)
 
@@ -197,7 +196,7 @@ class _Place(threading.Thread):
         self.leave()
 
 
-def _let_go(descriptor: int) -> None:
+def _unlock(descriptor: int) -> None:
     """Unlock, then close: closing alone does not unlock while a forked child has a copy."""
     fcntl.flock(descriptor, fcntl.LOCK_UN)
     os.close(descriptor)

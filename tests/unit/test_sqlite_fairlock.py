@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import line
+from dibs.brokers.sqlite import fairlock
 from dibs.brokers.sqlite.errors import Busy
-from dibs.brokers.sqlite.line import Line
+from dibs.brokers.sqlite.fairlock import FairLock
 from tests.waiting import until
 
 
 @pytest.fixture
-def lines(tmp_path: Path) -> Iterator[tuple[Line, Line]]:
+def lines(tmp_path: Path) -> Iterator[tuple[FairLock, FairLock]]:
     """The lines of two processes: each opens the files for itself."""
-    one, other = Line(tmp_path), Line(tmp_path)
+    one, other = FairLock(tmp_path), FairLock(tmp_path)
     yield one, other
     one.close()
     other.close()
@@ -30,7 +30,7 @@ def soon() -> float:
     return time.monotonic() + 20.0
 
 
-def in_turn(line: Line, done: list[str], name: str) -> threading.Thread:
+def in_turn(line: FairLock, done: list[str], name: str) -> threading.Thread:
     """Take a turn in a thread, and note its name inside."""
 
     def take() -> None:
@@ -42,13 +42,13 @@ def in_turn(line: Line, done: list[str], name: str) -> threading.Thread:
     return thread
 
 
-def test_who_just_had_his_turn_cannot_jump_ahead_of_who_waits(lines: tuple[Line, Line]) -> None:
+def test_who_just_had_his_turn_cannot_jump_ahead_of_who_waits(lines: tuple[FairLock, FairLock]) -> None:
     one, other = lines
     done: list[str] = []
 
     with one.turn(soon()):
         waiting = in_turn(other, done, "other")
-        until(lambda: other._waiting is not None and not one._step_in())
+        until(lambda: other._waiting is not None and not one._try_lock())
     with one.turn(soon()):
         done.append("one")
     waiting.join()
@@ -57,10 +57,10 @@ def test_who_just_had_his_turn_cannot_jump_ahead_of_who_waits(lines: tuple[Line,
 
 
 def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
-    lines: tuple[Line, Line], monkeypatch: pytest.MonkeyPatch
+    lines: tuple[FairLock, FairLock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = lines
-    monkeypatch.setattr(line, "_PATIENCE", 0.01)
+    monkeypatch.setattr(fairlock, "_PATIENCE", 0.01)
     other._patience = 0.01
     before = set(threading.enumerate())
 
@@ -73,7 +73,7 @@ def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
     until(lambda: set(threading.enumerate()) <= before)
 
 
-def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[Line, Line]) -> None:
+def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[FairLock, FairLock]) -> None:
     one, other = lines
     other._patience = 0.01
     with one.turn(soon()), other.turn(soon()):
@@ -92,17 +92,17 @@ def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[Line, Line]) ->
     assert done == ["other"]
 
 
-def test_a_place_that_is_reached_while_nobody_wants_it_is_given_up(lines: tuple[Line, Line]) -> None:
+def test_a_place_that_is_reached_while_nobody_wants_it_is_given_up(lines: tuple[FairLock, FairLock]) -> None:
     one, other = lines
     other._patience = 0.01
 
     with one.turn(soon()), other.turn(soon()):
         pass
 
-    until(one._step_in)
+    until(one._try_lock)
 
 
-def test_a_line_whose_files_were_removed_is_passed_over(lines: tuple[Line, Line], tmp_path: Path) -> None:
+def test_a_line_whose_files_were_removed_is_passed_over(lines: tuple[FairLock, FairLock], tmp_path: Path) -> None:
     one, other = lines
     for path in tmp_path.iterdir():
         path.unlink()
@@ -113,20 +113,20 @@ def test_a_line_whose_files_were_removed_is_passed_over(lines: tuple[Line, Line]
 
 
 def test_a_line_is_passed_over_where_no_thread_can_wait_in_it(
-    lines: tuple[Line, Line], monkeypatch: pytest.MonkeyPatch
+    lines: tuple[FairLock, FairLock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = lines
 
     def fail(_: object) -> None:  # as from Python 3.12 on when it ends
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
-    monkeypatch.setattr(line._Place, "start", fail)
+    monkeypatch.setattr(fairlock._Waiter, "start", fail)
 
     with one.turn(soon()), other.turn(soon()):
         pass
 
 
-def test_threads_of_one_process_wait_no_longer_than_they_may(lines: tuple[Line, Line]) -> None:
+def test_threads_of_one_process_wait_no_longer_than_they_may(lines: tuple[FairLock, FairLock]) -> None:
     one, _ = lines
 
     with ThreadPoolExecutor() as pool, one.turn(soon()), pytest.raises(Busy):

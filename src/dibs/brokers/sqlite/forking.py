@@ -1,10 +1,11 @@
-"""What forked children need of the databases that their parent has open: locks of their own, and nobody else's.
+"""Makes open databases safe to use after a fork.
 
-SQLite asks the kernel for a lock with a process's first connection to a file, and counts the others. A forked child
-inherits the count but no lock, so that to others the file is nobody's: the last of them to close it removes the -wal
-and the -shm that the child works with. What another thread had locked at the moment of the fork stays locked in the
-child, where that thread is not: it could never write. SQLite's own mutexes, which a read takes as well, would have
-the child wait for ever.
+SQLite takes a file lock for a process's first connection and only counts the others. A forked child inherits the
+count but not the lock, so another process could remove the -wal and -shm files that the child uses. The child
+therefore takes these locks itself.
+
+A mutex that another thread holds during the fork stays locked in the child for ever, including SQLite's own.
+A fork therefore waits until no thread uses a database.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import NamedTuple, Protocol
 
 from dibs.brokers.sqlite.locks import writers
 
-#: What whoever has a database open has locked for reading: a file's suffix, the first byte and how many.
+#: The read locks of a process with an open database: a file's suffix, the first byte and how many.
 #: Sources: SHARED_FIRST and SHARED_SIZE in SQLite's os.h, UNIX_SHM_DMS in its os_unix.c.
 _LOCKS = (("", 0x40000002, 510), ("-shm", 128, 1))
 
@@ -41,7 +42,7 @@ class _Owner(Protocol):
 
 
 class _Database(NamedTuple):
-    """One that is open."""
+    """An open database."""
 
     path: Path
     #: Held by threads while they use it, in the order in which they take them.
@@ -50,24 +51,24 @@ class _Database(NamedTuple):
     pid: int
 
 
-#: The databases that are open, by who has opened them.
+#: The open databases, by their stores.
 _opened: weakref.WeakKeyDictionary[_Owner, _Database] = weakref.WeakKeyDictionary()
 #: Their mutexes that are held for a fork.
 _halted: list[threading.RLock] = []
 
-#: Held during a fork, and by whoever must not see one. One for the process: what is to be done at a fork can't be
-#: taken back, so that it would pile up in a program that opens one broker after the other.
+#: Held during a fork, and by code that a fork must not interrupt. It is global because a fork handler cannot be
+#: unregistered: one handler per broker would accumulate.
 NO_FORK = threading.RLock()
 
 
 def register(owner: _Owner, path: Path, mutexes: Sequence[threading.RLock]) -> None:
-    """See to it that children which are forked from now on keep this database open, too, and can write to it."""
+    """Protect this database in every later fork."""
     with NO_FORK:
         _opened[owner] = _Database(path, mutexes, os.getpid())
 
 
 def unregister(owner: _Owner) -> None:
-    """Say that it is closed."""
+    """Stop protecting a closed database."""
     with NO_FORK:
         _opened.pop(owner, None)
 
@@ -89,7 +90,7 @@ def _halt(mutex: threading.RLock, owner: _Owner, database: _Database, begun: flo
 
 
 def _patience_with(owner: _Owner, database: _Database) -> float:
-    """Return how many seconds the thread that uses it just now is worth."""
+    """Return how many seconds a fork waits for the thread that uses this database."""
     if owner.in_transaction:
         return _LONG_PATIENCE
     return _SOME_PATIENCE if os.getpid() in writers(database.path) else 0.0
