@@ -276,7 +276,7 @@ def test_why_there_is_no_result_is_told_by_the_exit_code(shell: Shell, three: Se
     assert failed.err.startswith("Traceback (most recent call last):\n")
     assert failed.err.splitlines()[-1].startswith("dibs: Job ")
     assert "\x1b" not in failed.err
-    assert "is not over yet" in shell.refused("result", delayed, code=7)
+    assert "has not finished yet" in shell.refused("result", delayed, code=7)
     assert "0.2 s" in shell.refused("result", delayed, "--wait", "0.2", code=7)
     shell.ok("cancel", delayed)
     assert "was cancelled" in shell.refused("result", delayed, code=6)

@@ -92,4 +92,4 @@ def test_a_move_that_can_not_be_is_told_in_one_line(shell: Shell) -> None:
     assert "nothing to move" in shell.refused("move", _HERE, "sqlite:///./queue.db", "--yes")
     assert "'nothing'" in shell.refused("move", _HERE, _THERE, "-q", "nothing", "--yes")
     assert "There is no database" in shell.refused("move", "sqlite:///typo.db", _THERE, "--yes", code=1)
-    assert "in one process alone" in shell.refused("move", _HERE, "memory://", "--yes")
+    assert "only inside one process" in shell.refused("move", _HERE, "memory://", "--yes")

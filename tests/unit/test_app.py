@@ -322,7 +322,7 @@ def test_a_call_that_was_not_prepared_is_refused_and_hands_nothing_over(app: Dib
     job = task.enqueue(1)
 
     for wrong in (task, job):
-        with pytest.raises(UsageError, match=rf"of type {type(wrong).__name__}\. Give what task\.prepare"):
+        with pytest.raises(UsageError, match=rf"of type {type(wrong).__name__}\. Pass the result of task\.prepare"):
             app.enqueue_many([task.prepare(2), wrong])  # type: ignore[list-item]  # what the test is about
 
     assert app.drain() == [Done(b"1")]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from dibs.brokers.contract import Broker, QueueInfo, State
+from dibs.brokers.contract import Broker, PurgeState, QueueInfo
 from dibs.chaos.account import Account
 from dibs.chaos.crew import WORKERS, Crew
 from dibs.chaos.interruption import Interrupted, Interruption
@@ -300,7 +300,7 @@ class _Trial:
 
     def _purge(self) -> None:
         """Leave nothing in the queues. Delayed messages that a broker can't count come later, and do nothing."""
-        states: list[State] = ["ready"]
+        states: list[PurgeState] = ["ready"]
         if app.broker.capabilities.counts_held:
             states.append("delayed")
         for queue in (*_QUEUES, _ASTRAY):

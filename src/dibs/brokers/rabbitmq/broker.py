@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, Queue, QueueInfo, State
+from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
 from dibs.brokers.rabbitmq.amqp import errors as faults
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
@@ -191,7 +191,7 @@ class RabbitBroker:
             return count
         return self._dead_letters(queue).drop(selection)
 
-    def purge(self, queue: str, *, state: State) -> int:
+    def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""
         if state == "delayed":
             raise UsageError("RabbitMQ can't purge delayed messages: those of all queues wait in the same places.")

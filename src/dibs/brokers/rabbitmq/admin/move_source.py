@@ -39,7 +39,7 @@ from dibs.ledger.snapshot import Snapshot
 from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import new_id, now_ms
 from dibs.model.url import Address
-from dibs.moving.ends import Piece, State, apart
+from dibs.moving.ends import MoveState, Piece, apart
 from dibs.text.notices import warn
 
 _T = TypeVar("_T")
@@ -99,7 +99,7 @@ class RabbitSource:
         if self._orders is not None:
             self._run(self._orders.follow)
 
-    def queues(self, names: Collection[str]) -> dict[str, dict[State, int | None]]:
+    def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
         """Return what there is of each queue. What is delayed can't be counted: it lies with that of all others."""
         found = {info.name: info for info in self._count(names) if info.name != LOST}
         for name in names:
@@ -127,7 +127,7 @@ class RabbitSource:
         del queues
         yield from ()
 
-    def take(self, queues: Sequence[str], state: State) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
         """Yield what is in that state, queue by queue, the delayed level by level from the longest on."""
         match state:
             case "ready":
