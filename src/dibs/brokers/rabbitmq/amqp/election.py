@@ -1,0 +1,98 @@
+"""Elects one owner among the workers: the single active consumer of a quorum queue.
+
+A worker learns that it is the owner by receiving a message. The server chooses a successor only after it has closed
+the owner's channel, so a former owner cannot publish on that channel, and the successor first receives the messages
+that were held. Both guarantees fail if a consumer is cancelled, so a candidate only ever closes its socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.errors import DibsError
+from dibs.model.url import Address
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: Add these to a quorum queue's arguments. Without the second, RabbitMQ 4.3 waits a minute after a node has died.
+SINGLE_CONSUMER = {"x-single-active-consumer": True, "x-consumer-disconnected-timeout": 1000}
+
+
+class Candidate(Link):
+    """A connection that is used only for one election and for the owner's work."""
+
+    def __init__(self, address: Address, role: str, serve: Callable[[Connection], Coroutine[Any, Any, None]]) -> None:
+        """Run `serve` on each connection, on the I/O thread.
+
+        `serve` is cancelled when its connection is lost. When it returns or raises, the candidate resigns by closing
+        the socket, and reconnects.
+        """
+        #: The last error of `serve` that a lost connection did not cause.
+        self.error: Exception | None = None
+        self._role = role
+        self._serve_connection = serve
+        self._serving: asyncio.Task[None] | None = None
+        super().__init__(address, role, on_open=self._start, on_lost=self._stop)
+
+    def _start(self, connection: Connection) -> None:
+        self._serving = asyncio.create_task(self._serve_then_resign(connection))
+
+    def _stop(self, _: BaseException) -> None:
+        if self._serving is not None:
+            self._serving.cancel()
+
+    async def _serve_then_resign(self, connection: Connection) -> None:
+        try:
+            await self._serve_connection(connection)
+        except Exception as error:  # noqa: BLE001 -- whatever failed, another worker must take over
+            if connection.is_open and not self._is_closing:
+                self._report(error)
+        finally:
+            connection.abort()
+
+    def _report(self, error: Exception) -> None:
+        previous, self.error = self.error, error
+        if repr(error) != repr(previous):
+            is_expected = isinstance(error, exceptions.AMQPError | DibsError | TimeoutError)
+            text = "This worker cannot coordinate with the others, and will try again. role=%s error=%s"
+            _log.warning(text, self._role, errors.text_of(error), exc_info=None if is_expected else error)
+
+    def _begin_close(self, patience: float) -> None:
+        if self._connection is None:
+            super()._begin_close(patience)
+        else:  # pika's `close` would cancel the consumers first
+            self._is_closing = True
+            self._connection.abort()
+
+
+async def subscribe(
+    channel: Channel, queue: str, on_message: Callable[[int, bytes, bytes], object], *, prefetch: int = MAX_PREFETCH
+) -> None:
+    """Consume on a candidate's connection, and close its socket if the server ends the channel or the consumer.
+
+    `on_message` gets the delivery tag, the encoded properties and the body.
+    """
+    await channel.call(channel.raw.basic_qos, prefetch_count=prefetch)
+    channel.raw.add_on_cancel_callback(lambda _: channel.connection.abort())
+    await channel.call(
+        channel.raw.basic_consume,
+        queue=queue,
+        on_message_callback=lambda _, method, header, body: on_message(method.delivery_tag, header.data, body),
+    )
+    channel.check()
+    channel.watch(lambda reason: _resign(channel.connection, queue, reason))
+
+
+def _resign(connection: Connection, queue: str, reason: Exception) -> None:
+    if connection.is_open:
+        _log.warning("The server closed a channel. queue=%s error=%s", queue, errors.text_of(reason))
+        connection.abort()
