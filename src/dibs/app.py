@@ -508,6 +508,9 @@ class Dibs:
             raise BadOption(f"log={log!r}: must be 'text' or 'json'.")
         return EmbeddedWorker(
             self,
+            self._origins,
+            () if self._find_task else self._tasks,
+            url=self._connection.absolute_url,
             queues=queues,
             processes=processes,
             slots=slots,

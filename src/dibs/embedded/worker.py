@@ -4,26 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from dibs.embedded.discovery import import_options, may_start_worker
 from dibs.embedded.monitor import Monitor
+from dibs.embedded.origins import Origins
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
 
 
 class EmbeddedWorker:
     """Runs a worker for the duration of a `with` or `async with` block."""
 
-    def __init__(self, app: Dibs, **options: object) -> None:
+    def __init__(self, app: object, origins: Origins, tasks: Collection[str], **options: object) -> None:
         self._app = app
+        self._origins = origins
+        self._tasks = tasks
         self._options = options
         self._monitor: Monitor | None = None
         for name, value in options.items():
@@ -58,11 +57,8 @@ class EmbeddedWorker:
         if self._monitor is not None:
             raise UsageError("This worker is already running. Call app.worker() again for a second one.")
         if may_start_worker():
-            app = self._app
-            options = self._options | import_options(app, app._origins)  # noqa: SLF001 -- not public
-            options["url"] = app._connection.absolute_url  # noqa: SLF001
-            tasks = () if app._find_task else tuple(app.tasks)  # noqa: SLF001
-            self._monitor = Monitor(Launch(os.getpid(), options, tasks))
+            options = self._options | import_options(self._app, self._origins)
+            self._monitor = Monitor(Launch(os.getpid(), options, tuple(self._tasks)))
         return self._monitor
 
     @contextmanager
