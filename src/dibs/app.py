@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, over
 import msgspec
 
 from dibs.brokers.contract import Broker, Queue
-from dibs.client.connection import Connection
+from dibs.client.connection import LazyBroker
 from dibs.client.queues import Queues, QueueType
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
@@ -88,7 +88,7 @@ class Dibs:
         self.namespace = namespace
         self.unknown_task_limit = unknown_task_limit
         self.may_declare = declare
-        self._connection = Connection(
+        self._connection = LazyBroker(
             url, namespace=namespace, handover_timeout=handover_timeout, may_declare=declare
         )
         self._tasks: dict[str, AnyTask] = {}
@@ -177,7 +177,7 @@ class Dibs:
         def register(function: Callable[[Message], R]) -> Callable[[Message], R]:
             listener = make_listener(function, policy, options)
             if queue in self._listeners:
-                raise BadTask(f"Queue {queue!r} has a consumer already: {self._listeners[queue].function!r}.")
+                raise BadTask(f"Queue {queue!r} already has a consumer: {self._listeners[queue].function!r}.")
             self._listeners[queue] = listener
             self._queues.add_plain(queue)
             self._origins.record()
@@ -215,7 +215,7 @@ class Dibs:
     def around(self, hook: AroundHook, /, *, coroutines_only: bool = False) -> AroundHook: ...
     @overload
     def around(self, *, coroutines_only: bool = False) -> Callable[[AroundHook], AroundHook]: ...
-    def around(self, hook: Callable[[CurrentJob], Any] | None = None, /, *, coroutines_only: bool = False) -> Any:
+    def around(self, hook: Callable[[CurrentJob], Any] | None = None, *, coroutines_only: bool = False) -> Any:
         """Wrap each run of a task or a consumer in the context manager that `hook(job)` returns.
 
         The first hook is the outermost. A manager sees every exception and may replace it. If it suppresses one,
@@ -257,7 +257,6 @@ class Dibs:
     def on_dead(
         self,
         function: Callable[[DeadJob], Any] | None = None,
-        /,
         *,
         name: str | None = None,
         **options: Unpack[TaskOptions],
@@ -613,7 +612,7 @@ class Dibs:
         from dibs.functions.function import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
 
         if (other := self._tasks.get(task.name)) is not None:
-            raise BadTask(f"There is a task named {task.name!r} already: {other.function!r}. Give name=.")
+            raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
         self._tasks[task.name] = task
         self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

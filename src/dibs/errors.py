@@ -2,34 +2,34 @@
 
     DibsError
     ├── UsageError              the call or the command was wrong; nothing was done
-    │   ├── BadURL              a broker URL that can't be read
-    │   ├── BadName             a queue or task name out of bounds
-    │   ├── BadOption           an option with a value out of bounds
-    │   ├── BadTask             a function that can't be a task as it stands
+    │   ├── BadURL              an invalid broker URL
+    │   ├── BadName             an invalid queue name, task name or job id
+    │   ├── BadOption           an option with an invalid value
+    │   ├── BadTask             a function that cannot be a task or a hook
     │   ├── BadArguments        a call that doesn't fit the task, or a value without a JSON form
     │   ├── UnknownTask         no task of that name is registered
     │   ├── UnknownQueue        a queue that is neither a task's nor declared
-    │   └── AppNotFound         `module:app` can't be imported or is no Dibs
+    │   └── AppNotFound         `module:app` cannot be imported or is not a Dibs
     ├── ResultError             a job has no result to return
     │   ├── JobFailed           it is dead: it failed, crashed, expired, was buried …
     │   ├── ResultCancelled     it was cancelled
-    │   ├── ResultNotKept       it is done, but its result was not kept, or not for so long
-    │   ├── ResultPending       it is not over yet, and the time to wait is
-    │   └── UnknownJob          nobody knows it: never handed over, or forgotten since
+    │   ├── ResultNotKept       it is done, but its result was not kept or has been deleted
+    │   ├── ResultPending       it did not finish within the timeout
+    │   └── UnknownJob          it was never enqueued, or its record has been deleted
     └── BrokerError             the broker could not do it
         ├── BrokerUnavailable   not reachable, or gone: nothing was stored
         ├── BrokerBusy          reachable, but would not take it in time: nothing was stored
-        ├── HandoverUncertain   nobody knows whether it was stored: hand over again with the same ids
+        ├── HandoverUncertain   it may or may not be stored: enqueue again with the same ids
         ├── AccessRefused       login, virtual host or permission refused
         ├── StoreUnusable       the database file can't be used as it is
-        │   └── StoreGone       nor ever again by this process: removed, replaced or migrated meanwhile
+        │   └── StoreGone       the open file was removed, replaced or migrated
         ├── QueueMismatch       the queue exists in a form that can't be used
         ├── MessageTooLarge     the body or the headers are over a limit
         ├── JobExists           the caller's own job id is taken
         ├── LedgerUnavailable   this broker keeps no ledger, or does not let this user read it
-        └── ReceiptLost         the delivery is not this worker's any more
+        └── ReceiptLost         the delivery no longer belongs to this worker
 
-The control signals `Retry`, `Bury` and `JobTimeout` are not among them; they stand in `outcome.py`.
+The control signals `Retry`, `Bury` and `JobTimeout` are not among them; they are in `outcome.py`.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class DibsError(Exception):
     """The root of all errors that dibs raises."""
 
     def __reduce__(self) -> tuple[Callable[..., DibsError], tuple[object, ...], dict[str, object]]:
-        """Have it pickled, as process pools do, though its `__init__` takes more than what it says."""
+        """Support pickling, also for subclasses whose `__init__` takes more than the message."""
         return _again, (type(self), self.args), self.__dict__
 
 
@@ -62,23 +62,23 @@ class UsageError(DibsError):
 
 
 class BadURL(UsageError):
-    """A broker URL could not be read, or names a broker that dibs does not have."""
+    """A broker URL is invalid, or names an unsupported broker."""
 
 
 class BadName(UsageError):
-    """A queue or task name is empty, too long or has characters that a broker can't carry."""
+    """A queue name, task name or job id is empty, too long, or has characters that a broker does not accept."""
 
 
 class BadOption(UsageError):
-    """An option has a value out of its bounds."""
+    """An option has an invalid value."""
 
 
 class BadTask(UsageError):
-    """A function can't be registered as it stands: a method, a nested function without a name, a name twice."""
+    """A function cannot be a task or a hook, for example because it is a method or its name is taken."""
 
 
 class BadArguments(UsageError):
-    """A call does not fit the task's signature, or a value has no JSON form. Names the parameter."""
+    """A call does not fit the task's signature, or an argument, tag or header is invalid."""
 
 
 class UnknownTask(UsageError):
@@ -90,7 +90,7 @@ class UnknownQueue(UsageError):
 
 
 class AppNotFound(UsageError):
-    """`module:app` can't be imported, or what it names is not a `Dibs`."""
+    """`module:app` cannot be imported, or is not a `Dibs`."""
 
 
 class ResultError(DibsError):
@@ -103,21 +103,21 @@ class ResultError(DibsError):
 
 
 class JobFailed(ResultError):
-    """The job is dead: its task failed for the last time, killed its executor, expired, was buried …"""
+    """The job is a dead letter: it failed for the last time, crashed, expired or was buried."""
 
     def __init__(self, text: str, *, id: str, reason: str, error: str) -> None:  # noqa: A002
         name, message = raised_in(error)
         said = ": ".join(part for part in (name, message.strip()) if part)
         super().__init__(f"{text}: {said}" if said else f"{text}.", id=id)
-        #: The exception's type, without its module; "" where none was raised.
+        #: The exception's type, without its module; "" if nothing was raised.
         self.type_name = name
         #: The exception's full class path, as in `shop.errors.OutOfStock`; None if nothing was raised.
         self.error_class = error_class(error)
-        #: What the exception said; where none was raised, what was written down instead. "" for a private task.
+        #: The exception's message, or a description if nothing was raised; "" for a private task.
         self.message = message
-        #: Why it was set aside: one of `Reason`.
+        #: Why the job is dead: "failed", "buried", "crashed", "expired" and so on.
         self.reason = reason
-        #: What was kept of the error: its traceback, where a task raised it.
+        #: The stored error, with its traceback if the task raised it.
         self.traceback = error
 
 
@@ -126,19 +126,19 @@ class ResultCancelled(ResultError):
 
 
 class ResultNotKept(ResultError):
-    """The job is done, but its result is not there: the text says why."""
+    """The job is done, but its result is not available. The message gives the reason."""
 
 
 class ResultPending(ResultError, TimeoutError):
-    """The job was not over when the time to wait for its result was."""
+    """The job did not finish within the timeout."""
 
 
 class UnknownJob(ResultError):
-    """Nobody knows a job of that id: it was never handed over here, or it is over and forgotten."""
+    """No job has this id. It was never enqueued on this broker, or its record has been deleted."""
 
 
 class BrokerError(DibsError):
-    """The broker could not do what it was asked for."""
+    """The broker could not perform the operation."""
 
 
 class BrokerUnavailable(BrokerError):
@@ -146,13 +146,13 @@ class BrokerUnavailable(BrokerError):
 
 
 class BrokerBusy(BrokerError):
-    """The broker is there but did not take the messages within `handover_timeout`. Nothing was stored."""
+    """The broker is reachable but did not accept the messages within `handover_timeout`. Nothing was stored."""
 
 
 class HandoverUncertain(BrokerError):
-    """The broker went away before it confirmed: the messages may or may not be stored.
+    """The broker did not confirm the messages, so they may or may not be stored.
 
-    Hand them over again with the same ids, and let the tasks be idempotent.
+    Enqueue them again with the same ids. The tasks must be idempotent.
     """
 
     def __init__(self, text: str, *, ids: Sequence[str]) -> None:
@@ -166,19 +166,19 @@ class AccessRefused(BrokerError):
 
 
 class StoreUnusable(BrokerError):
-    """The database file can't be used: not dibs', newer, read-only, full, damaged or on a network file system."""
+    """The database is foreign, too new, read-only, full, damaged, or on a network file system."""
 
 
 class StoreGone(StoreUnusable):
-    """The database is not the one that was opened any more: removed, replaced, or migrated by another dibs.
+    """The open database was removed, replaced, or migrated by another version of dibs. Nothing was stored.
 
-    Nothing was stored. Trying again does not help: a worker ends, and is to be started anew. A producer whose file
-    was replaced opens the new one with its next call; in all other cases it has to be restarted too.
+    A worker exits and must be restarted. A producer opens a replaced file with its next call; in the other cases it
+    must be restarted too.
     """
 
 
 class QueueMismatch(BrokerError):
-    """A queue exists in a form that dibs can't work with."""
+    """A queue exists with a type or arguments that dibs cannot use."""
 
 
 class MessageTooLarge(BrokerError):
@@ -186,7 +186,7 @@ class MessageTooLarge(BrokerError):
 
 
 class JobExists(BrokerError):
-    """A job with the caller's own id is already known. Nothing of the call was stored."""
+    """The job id that the caller chose is already in use. Nothing of the call was stored."""
 
     def __init__(self, text: str, *, ids: Collection[str]) -> None:
         super().__init__(text)
@@ -199,9 +199,9 @@ class LedgerUnavailable(BrokerError):
 
 
 class ReceiptLost(BrokerError):
-    """Deliveries were settled that are not this consumer's any more; the rest of the batch is settled.
+    """A consumer settled deliveries that it no longer holds. The rest of the batch is settled.
 
-    Their jobs are in other hands, or will be. Nothing was changed for them.
+    Their jobs are unchanged, and the broker delivers them again.
     """
 
     def __init__(self, deliveries: Sequence[Delivery]) -> None:

@@ -1,7 +1,4 @@
-"""What came of one run, as values, and the signals by which a task asks for one.
-
-Outcomes carry the decision that policy took (`run.py`, the supervisor); brokers record it and decide nothing.
-"""
+"""The outcomes of a run, and the exceptions by which a task asks for one. Brokers only record outcomes."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ import msgspec
 from dibs.errors import BadOption
 from dibs.model.message import LONGEST_DELAY, Message, to_datetime
 
-#: Why a message was set aside. `crashed` and `expired` are dibs' judgement, `buried` the task's own.
+#: Why a message became a dead letter.
 Reason = Literal[
     "failed",
     "crashed",
@@ -29,47 +26,47 @@ Reason = Literal[
 ERROR_BYTES = 8192
 #: Longest result that is kept, in bytes of JSON.
 RESULT_BYTES = 1024 * 1024
-#: So many of the lines that a job logged last are kept.
+#: The number of a job's last log lines that are kept.
 LOG_LINES = 100
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True):
-    """When a run began and ended, and what was logged in it: what the ledger keeps of it beside its outcome."""
+    """The times and the log of one run."""
 
-    #: In ms since 1970, as the executor's clock says.
+    #: In ms since 1970, by the executor's clock.
     started: int
     ended: int
-    #: The last lines that it logged, as many as LOG_LINES at most.
+    #: The last 100 lines of its log.
     log: list[str] = []
 
 
 class Done(msgspec.Struct, frozen=True, tag="done", array_like=True):
     """The task returned."""
 
-    #: What it returned, as JSON; None where there is nothing to keep.
+    #: The result as JSON; None if it is not kept.
     result: bytes | None = None
-    #: Why the result is not kept, where it is not.
+    #: The reason if the result is not kept.
     note: str | None = None
     run: Run | None = None
 
 
 class RetryIn(msgspec.Struct, frozen=True, tag="retry", array_like=True):
-    """The job is to come again, as `message` says, after `delay` seconds (0: at once, behind those waiting)."""
+    """The job is requeued after `delay` seconds. With 0, it goes behind the waiting jobs."""
 
     delay: float
-    #: The message as it is to come: attempt, crashes and error already counted up.
+    #: The message of the next run, with its attempt, crashes and error updated.
     message: Message
-    #: None: it did not run, so no attempt is over.
+    #: None if the job was requeued without a run.
     run: Run | None = None
 
 
 class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
-    """The message is set aside. Nothing runs it until it is replayed."""
+    """The message becomes a dead letter. It does not run again unless it is replayed."""
 
     reason: Reason
-    #: Text with traceback, at most ERROR_BYTES.
+    #: The error with its traceback, at most 8 KiB.
     error: str
-    #: How many executors and workers it has killed by now; None: as many as its message says.
+    #: The number of executors and workers that the job has killed; None keeps the message's count.
     crashes: int | None = None
     run: Run | None = None
     #: The jobs of `on_dead`, which the broker stores together with the death.
@@ -77,22 +74,22 @@ class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
 
 
 class Cancelled(msgspec.Struct, frozen=True, tag="cancelled", array_like=True):
-    """The job was cancelled, before it ran or in the middle of it. Nothing runs it again."""
+    """The job was cancelled before or during its run. It does not run again."""
 
     run: Run | None = None
 
 
 class Released(msgspec.Struct, frozen=True, tag="release", array_like=True):
-    """The job goes back to its place, unstarted or interrupted by no fault of its own. Costs no attempt."""
+    """The job returns to its queue, unstarted or interrupted. This costs no attempt."""
 
 
 Outcome = Done | RetryIn | Dead | Cancelled | Released
 
 
 class Retry(BaseException):
-    """Raised by a task: run me again.
+    """Raise this in a task to retry the job. It counts as one of the task's `retries`.
 
-    A `BaseException`, so that a task's own `except Exception` does not swallow it.
+    It is a `BaseException`, so `except Exception` does not catch it.
 
     Raises:
         BadOption: the delay is below 0 or over 400 days.
@@ -108,7 +105,7 @@ class Retry(BaseException):
 
 
 class Bury(BaseException):
-    """Raised by a task: set me aside now, with this reason, and don't try again."""
+    """Raise this in a task, with a reason, to make the job a dead letter without a retry."""
 
 
 class JobTimeout(BaseException):
@@ -128,15 +125,15 @@ class JobCancelled(BaseException):
 
 
 class DeadLetter(msgspec.Struct, frozen=True, kw_only=True):
-    """A message set aside with its reason."""
+    """A message that does not run again unless it is replayed, with the reason."""
 
     message: Message
-    #: One of `Reason`; any text where another client put the message there.
+    #: Why it died, as in `DeadJob.reason`. Another client may write any text.
     reason: str
     error: str
-    #: When it was set aside, in ms since 1970; None where another client did it and did not say.
+    #: When it died, in ms since 1970; None if another client did not record that.
     died: int | None
-    #: The worker that set it aside (`host:pid`), where it said so.
+    #: The worker that recorded the death (`host:pid`), if known.
     worker: str | None = None
 
     @property

@@ -188,9 +188,10 @@ def test_a_supervisor_that_does_not_turn_is_not_well() -> None:
     from typing import cast
 
     from dibs.worker.ending import Ending
-    from dibs.worker.health import STUCK_AFTER, Health
     from dibs.worker.showing import Showing
     from dibs.worker.supply import Supply
+
+    from dibs.worker.health import STUCK_AFTER, Health
 
     health = Health(cast("Supply", None), cast("Showing", None), cast("Ending", None))
     well = health.is_well

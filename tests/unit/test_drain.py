@@ -213,7 +213,7 @@ def test_a_job_that_waits_for_another_one_is_told_that_nobody_runs_it(
 
     assert isinstance(failed, Dead)
     assert "ResultPending" in failed.error
-    assert "while app.drain() runs this one" in failed.error
+    assert "while app.drain() runs this job" in failed.error
     assert done == Done(b'"done"')
 
 
@@ -357,7 +357,7 @@ def test_what_was_to_be_cancelled_when_it_came_is_not_run(app: Dibs, monkeypatch
 class SlowBroker:
     """Pushes its one job after it was asked a few times whether there is any."""
 
-    capabilities = SimpleNamespace(has_atomic_settle=False)
+    capabilities = SimpleNamespace(pushes_deliveries=True)
 
     def __init__(self, *, asked: int) -> None:
         self.left = asked

@@ -12,20 +12,20 @@ from dibs.ledger.life import Note, Progress
 from dibs.model.message import Message
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from dibs.worker.frames import (
-    Began,
     Cancel,
     Finished,
     Frame,
-    Inbox,
+    FrameReader,
     Keep,
     Lost,
     Overdue,
     Ready,
-    Refused,
     Said,
     Setup,
     Start,
+    StartFailed,
     Stop,
+    TimerStarted,
     Worn,
     pack,
 )
@@ -70,9 +70,11 @@ frames = (
         st.lists(st.builds(Queue, name=texts, type=st.sampled_from(["quorum", "classic"])), max_size=3),
         st.lists(texts, max_size=3),
     )
-    | st.builds(Refused, texts)
+    | st.builds(StartFailed, texts)
     | st.builds(Finished, st.integers(0, 2**40), outcomes)
-    | st.builds(Began, st.integers(0, 2**40), st.floats(0, 1e6), st.none() | st.floats(0, 1e6), st.just("failed"))
+    | st.builds(
+        TimerStarted, st.integers(0, 2**40), st.floats(0, 1e6), st.none() | st.floats(0, 1e6), st.just("failed")
+    )
     | st.builds(Overdue, st.integers(0, 2**40))
     | st.builds(Worn)
     | st.builds(Lost, st.lists(st.integers(0, 2**40), max_size=3))
@@ -85,7 +87,7 @@ frames = (
 def test_any_split_of_the_bytes_gives_the_same_frames(sent: list[Frame], data: st.DataObject) -> None:
     packed = pack(sent)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(packed)), max_size=8)))
-    inbox = Inbox()
+    inbox = FrameReader()
 
     got: list[Frame] = []
     for start, end in zip([0, *cuts], [*cuts, len(packed)], strict=True):
@@ -96,7 +98,7 @@ def test_any_split_of_the_bytes_gives_the_same_frames(sent: list[Frame], data: s
 
 @given(st.lists(frames, min_size=1, max_size=3))
 def test_byte_by_byte_a_frame_comes_out_with_its_last_byte(sent: list[Frame]) -> None:
-    inbox = Inbox()
+    inbox = FrameReader()
     packed = pack(sent)
 
     counts = [len(inbox.feed(packed[place : place + 1])) for place in range(len(packed))]
@@ -108,7 +110,7 @@ def test_byte_by_byte_a_frame_comes_out_with_its_last_byte(sent: list[Frame]) ->
 def test_a_body_of_many_megabytes_arrives_in_pieces() -> None:
     sent = Start(1, 0, Message(body=bytes(8 * 1024 * 1024), queue="q", id="1"))
     packed = pack([sent])
-    inbox = Inbox()
+    inbox = FrameReader()
 
     got = [frame for start in range(0, len(packed), 65536) for frame in inbox.feed(packed[start : start + 65536])]
 
@@ -117,4 +119,4 @@ def test_a_body_of_many_megabytes_arrives_in_pieces() -> None:
 
 def test_bytes_that_are_no_frames_are_an_error() -> None:
     with pytest.raises(msgspec.DecodeError):
-        Inbox().feed(b"\0\0\0\x05hello")
+        FrameReader().feed(b"\0\0\0\x05hello")

@@ -31,6 +31,6 @@ def test_an_executor_whose_tasks_hand_nothing_over_has_no_broker(url: str) -> No
 def test_a_supervisor_that_serves_no_metrics_has_no_http_server() -> None:
     modules = _modules_after("import dibs.cli.main, dibs.worker.supervisor, dibs.worker.reload, dibs.brokers.sqlite")
 
-    assert "dibs.worker.supply" in modules
+    assert "dibs.worker.broker_client" in modules
     assert modules & (LARGE | {"pika"}) == set()
     assert not any(name.startswith("dibs.metrics") for name in modules)

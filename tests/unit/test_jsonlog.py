@@ -95,5 +95,5 @@ def test_a_fault_that_ends_the_worker_is_a_line_with_its_traceback() -> None:
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
 
     (last,) = [json.loads(text) for text in ran.stderr.splitlines()]
-    assert (last["level"], last["message"]) == ("CRITICAL", "ended by a fault")
+    assert (last["level"], last["message"]) == ("CRITICAL", "worker ended with an unexpected error")
     assert last["exception"].endswith("ZeroDivisionError: division by zero")

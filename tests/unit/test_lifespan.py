@@ -98,7 +98,7 @@ def test_a_hook_that_hides_that_it_is_async_is_told_so(log: Log) -> None:
     hook = note_async(log, "a")
     lifespan = Lifespan([functools.wraps(note)(lambda: hook())], [])  # noqa: PLW0108 -- that is how it hides
 
-    with pytest.raises(RuntimeError, match="no coroutine function"):
+    with pytest.raises(RuntimeError, match="returned an awaitable"):
         finish(lifespan.start())
 
 

@@ -96,7 +96,7 @@ def test_a_program_calls_its_tasks_as_the_worker_that_is_given_its_file(
         ("", "names no module"),
         (":app", "names no module"),
         ("shop_present:wrong", "has no 'wrong'. Write shop_present:app."),
-        ("shop_present:work", "is a Task, no Dibs app"),
+        ("shop_present:work", "is a Task, not a Dibs app"),
         ("folder/os.py", "there is another module 'os'"),
     ],
 )

@@ -13,8 +13,8 @@ from typing import cast
 
 from dibs.model.message import Message
 from dibs.worker.frames import Start
-from dibs.worker.line import Line
-from dibs.worker.relay import Relay, Runner
+from dibs.worker.line import SupervisorLine
+from dibs.worker.relay import Relay, SlotThread
 from tests.waiting import PATIENCE, until
 
 SLOTS = 8
@@ -62,11 +62,11 @@ class Crew:
         #: What a job does.
         self.work: Callable[[], object] = bool
         self.ran_by: list[int] = []
-        self._relay = Relay(cast("Line", line))
+        self._relay = Relay(cast("SupervisorLine", line))
         self.threads = [threading.Thread(target=self._serve) for _ in range(SLOTS)]
 
     def _serve(self) -> None:
-        runner = Runner(self._relay)
+        runner = SlotThread(self._relay)
         while runner.take() is not None:
             self.work()
             self.ran_by.append(threading.get_ident())
@@ -135,7 +135,7 @@ def test_a_job_that_is_long_among_short_ones_holds_none_of_them_up() -> None:
 
 
 def test_one_thread_tries_ever_more_rarely_while_jobs_are_long_and_goes_on_when_they_are_short() -> None:
-    relay, tries = Relay(cast("Line", FakeLine())), 0
+    relay, tries = Relay(cast("SupervisorLine", FakeLine())), 0
     for ms in range(10_000):
         if relay.trusts(ms / 1000):
             tries += 1

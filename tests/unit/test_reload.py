@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dibs.worker import reload
-from dibs.worker.reload import Watch
+from dibs.worker.reload import FileWatcher
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def rewrite(folder: Path) -> None:
     ids=["rewritten", "added", "removed", "moved"],
 )
 def test_a_python_file_that_changes_is_seen(folder: Path, change: Callable[[Path], object]) -> None:
-    watch = Watch(folder)
+    watch = FileWatcher(folder)
     assert not watch.has_changed()
 
     change(folder)
@@ -50,7 +50,7 @@ def test_a_python_file_that_changes_is_seen(folder: Path, change: Callable[[Path
     ["notes.txt", "venv/lib/x.py", ".git/x.py", "__pycache__/x.py", "a/node_modules/x.py", "a/site-packages/x.py"],
 )
 def test_what_is_not_the_users_own_code_is_not_looked_at(folder: Path, name: str) -> None:
-    watch = Watch(folder)
+    watch = FileWatcher(folder)
 
     (folder / name).parent.mkdir(parents=True, exist_ok=True)
     (folder / name).write_text("")
@@ -61,11 +61,11 @@ def test_what_is_not_the_users_own_code_is_not_looked_at(folder: Path, name: str
 def test_a_link_that_leads_nowhere_is_no_file(folder: Path) -> None:
     (folder / "broken.py").symlink_to(folder / "nosuch.py")
 
-    assert not Watch(folder).has_changed()
+    assert not FileWatcher(folder).has_changed()
 
 
 def test_it_looks_twice_a_second_at_most(tmp_path: Path) -> None:
-    watch = Watch(tmp_path)
+    watch = FileWatcher(tmp_path)
 
     (tmp_path / "new.py").write_text("")
 

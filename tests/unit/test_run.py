@@ -113,7 +113,7 @@ def test_a_result_that_is_too_large_is_not_kept_and_its_note_says_how_it_begins(
 
     assert kept is None
     assert note == (
-        f"The result is not kept: {RESULT_BYTES + 6} bytes of JSON, where {RESULT_BYTES} are the most. "
+        f"The result is not kept: {RESULT_BYTES + 6} bytes of JSON; the limit is {RESULT_BYTES}. "
         f'It begins: "\\u001b{"x" * 193}'
     )
 
@@ -367,7 +367,7 @@ def test_a_job_that_failed_and_expired_before_its_next_attempt_says_what_it_rais
     assert late.reason == "failed"
     name, message = raised_in(late.error)
     assert (name, message.partition("\n")[0]) == ("ValueError", "card 42 was refused")
-    assert "Expired 1.5 s before it could be tried again." in message
+    assert "Expired 1.5 s before it could be retried." in message
 
 
 def test_a_job_of_an_unknown_task_that_expired_says_what_it_waited_for(stage: Stage) -> None:
@@ -389,7 +389,7 @@ def test_an_unknown_task_waits_for_a_worker_that_knows_it(stage: Stage) -> None:
     assert first.message.unknown_since is not None
     assert abs(first.message.unknown_since - now_ms()) < 10_000
     assert "'nosuch'" in (first.message.error or "")
-    assert "Import the module that defines it" in (first.message.error or "")
+    assert "Import the task's module" in (first.message.error or "")
 
 
 @pytest.mark.parametrize(("waited", "delay"), [(1, 1.0), (30, 15.0), (1000, 60.0)])

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.child import Child, Death
-from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, Returns
+from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
 from dibs.worker.slots import Slots
 
 KILLED = Death(-9, 1024 * 1024)
@@ -20,6 +20,8 @@ KILLED = Death(-9, 1024 * 1024)
 
 class FakeChild:
     """An executor that only remembers what it was given."""
+
+    set_quarantine, retire, take_all = Child.set_quarantine, Child.retire, Child.take_all
 
     def __init__(self, slots: int, *, is_ready: bool = True) -> None:
         self._slots = slots
@@ -189,7 +191,7 @@ def came_back(name: str, returns: int | None, **fields: Any) -> Delivery:
 
 
 @pytest.mark.parametrize("limits", [OF_DEATHS, OF_ANY_CAUSE])
-def test_a_job_that_comes_back_again_and_again_is_marked_before_it_runs(limits: Returns) -> None:
+def test_a_job_that_comes_back_again_and_again_is_marked_before_it_runs(limits: RedeliveryLimits) -> None:
     slots, (child,) = make(2, 1)
     slots.returns = limits
 
@@ -221,7 +223,7 @@ def test_a_worker_that_died_with_a_marked_job_is_put_down_to_it() -> None:
     assert (second.message.crashes, second.message.attempt, second.message.is_suspect) == (2, 1, True)
     assert isinstance(third, Dead)
     assert (third.reason, third.crashes) == ("crashed", 3)
-    assert third.error == "Crash 3 of 3. The worker died while this job ran alone; nobody lived to see the cause."
+    assert third.error == "Crash 3 of 3. The worker died while this job ran alone; the cause is unknown."
 
 
 def test_a_marked_job_may_come_back_once_where_all_returns_are_counted() -> None:
@@ -287,6 +289,7 @@ def test_a_marked_job_is_started_at_once_or_put_off_and_an_executor_kept_for_it(
 def test_where_outcomes_are_confirmed_later_a_suspect_does_not_start_while_others_go_back() -> None:
     slots, (child,) = make(2, 1)
     slots.returns = OF_ANY_CAUSE
+    slots.has_atomic_settle = False
 
     together = slots.assign([delivery("killer", is_suspect=True), delivery("good", is_suspect=True)])
     beside = slots.assign([delivery("killer", is_suspect=True), came_back("good", 2, is_suspect=True)])

@@ -170,8 +170,8 @@ async def async_generator(order: str) -> Any:
         (functools.partial(plain, "a"), "has no name"),
         (generator, "generator"),
         (async_generator, "generator"),
-        (Shop, "no function"),
-        (7, "no function"),
+        (Shop, "not a function"),
+        (7, "not a function"),
     ],
     ids=lambda value: getattr(value, "__qualname__", stable(value)),
 )

@@ -54,9 +54,9 @@ def test_a_database_file_is_read(url: str, path: str) -> None:
 @pytest.mark.parametrize(
     ("url", "shown"),
     [
-        ("", "begins with a scheme"),
-        ("dibs.db", "begins with a scheme"),
-        ("amqp:/host", "begins with a scheme"),
+        ("", "begin with a scheme"),
+        ("dibs.db", "begin with a scheme"),
+        ("amqp:/host", "begin with a scheme"),
         ("ampq://host", "'ampq'"),
         ("postgres://host", "'postgres'"),
         ("sqlite://dibs.db", "four slashes"),
@@ -65,12 +65,12 @@ def test_a_database_file_is_read(url: str, path: str) -> None:
         ("amqp://", "no host"),
         ("amqp:///vhost", "no host"),
         ("amqp://u:p@host:port", "'host:port'"),
-        ("amqp://host:", "can't be read"),
-        ("amqp://host:0", "can't be read"),
-        ("amqp://host:65536", "can't be read"),
-        ("amqp://host:²", "can't be read"),
+        ("amqp://host:", "is invalid"),
+        ("amqp://host:0", "is invalid"),
+        ("amqp://host:65536", "is invalid"),
+        ("amqp://host:²", "is invalid"),
         ("amqp://::1", "for IPv6"),
-        ("amqp://ho st", "can't be read"),
+        ("amqp://ho st", "is invalid"),
         ("amqp://host\n/v", "line break"),
     ],
 )
@@ -83,7 +83,7 @@ def test_a_typo_is_named_and_the_forms_are_shown(url: str, shown: str) -> None:
 
 @pytest.mark.parametrize("url", [None, 7, b"amqp://host"])
 def test_what_is_no_text_is_no_url(url: Any) -> None:
-    with pytest.raises(BadURL, match="is a str"):
+    with pytest.raises(BadURL, match="must be a str"):
         parse(url)
 
 

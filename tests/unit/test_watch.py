@@ -20,7 +20,7 @@ from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Frame, Worn
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 from dibs.worker.notes import Teller
 from dibs.worker.watch import FunctionWatch, Interrupter
 from tests.threadless import no_threads
@@ -65,7 +65,12 @@ def surround(
     """Return what surrounds a run on this thread."""
     message = Message(body=b"", queue="q", id="1", **fields)
     return FunctionWatch(
-        cast("Line", line), Teller(cast("Line", line), interrupter.alarms), number, message, interrupter, timeout
+        cast("SupervisorLine", line),
+        Teller(cast("SupervisorLine", line), interrupter.alarms),
+        number,
+        message,
+        interrupter,
+        timeout,
     )
 
 
@@ -77,7 +82,7 @@ def line() -> FakeLine:
 @pytest.fixture
 def main_thread(line: FakeLine) -> Iterator[Interrupter]:
     former = signal.getsignal(signal.SIGURG)
-    yield MainThreadInterrupter(cast("Line", line), Alarms())
+    yield MainThreadInterrupter(cast("SupervisorLine", line), Alarms())
     signal.signal(signal.SIGURG, former)
 
 
@@ -85,7 +90,7 @@ def main_thread(line: FakeLine) -> Iterator[Interrupter]:
 def threads(line: FakeLine) -> Iterator[Interrupter]:
     former = signal.getsignal(signal.SIGURG)
     made = ThreadInterrupter(Alarms())
-    made.listen(cast("Line", line))
+    made.listen(cast("SupervisorLine", line))
     yield made
     signal.signal(signal.SIGURG, former)
 
@@ -215,7 +220,7 @@ def test_a_signal_makes_the_main_thread_read_while_a_function_runs(line: FakeLin
             line.cancel(1)
 
     hidden = Hidden()
-    interrupter = MainThreadInterrupter(cast("Line", hidden), Alarms())
+    interrupter = MainThreadInterrupter(cast("SupervisorLine", hidden), Alarms())
     line.on_cancel = lambda: cancel(interrupter.watches, line.cancelled)
     alarm = interrupter.alarms.set(0.05, lambda: os.kill(os.getpid(), signal.SIGURG))
 

@@ -7,16 +7,16 @@ from typing import cast
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
-from dibs.worker.cancelling import Cancelling, final
+from dibs.worker.broker_client import BrokerClient
+from dibs.worker.cancelling import Canceller, final
 from dibs.worker.child import Child, Death
-from dibs.worker.frames import Began
+from dibs.worker.frames import TimerStarted
 from dibs.worker.options import TIMEOUT_PATIENCE, WorkerOptions
 from dibs.worker.slots import Slots
-from dibs.worker.supply import Supply
-from dibs.worker.upkeep import Upkeep
+from dibs.worker.watchdog import Watchdog
 
 
-class FakeSupply:
+class FakeClient:
     """A broker's side that remembers what became of what."""
 
     def __init__(self) -> None:
@@ -38,12 +38,13 @@ class FakeChild:
     """An executor with so many slots, of which what is behind them can be recalled."""
 
     is_ready, is_quarantine, is_retired, worn_by, pid = True, False, False, "", 1
+    kill_with, take_all = Child.kill_with, Child.take_all
 
     def __init__(self, slots: int, *names: str) -> None:
         self._slots = slots
         self.running = {number: delivery(name) for number, name in enumerate(names)}
         self.cancelled: dict[int, float] = {}
-        self.limited: dict[int, tuple[float, Began]] = {}
+        self.limited: dict[int, tuple[float, TimerStarted]] = {}
         self.overdue: set[int] = set()
         self.verdicts: dict[int, Outcome] | None = None
         self.wake_at = math.inf
@@ -72,64 +73,64 @@ def delivery(name: str) -> Delivery:
     return Delivery(message=Message(body=b"", queue="q", id=name, task="t"), receipt=name)
 
 
-def make(*children: FakeChild) -> tuple[Cancelling, Slots, FakeSupply]:
-    slots, supply = Slots(1, 1), FakeSupply()
+def make(*children: FakeChild) -> tuple[Canceller, Slots, FakeClient]:
+    slots, client = Slots(1, 1), FakeClient()
     slots.children.extend(cast("list[Child]", children))
-    return Cancelling(slots, cast("Supply", supply)), slots, supply
+    return Canceller(slots, cast("BrokerClient", client)), slots, client
 
 
 def test_where_nothing_is_to_be_cancelled_everything_passes() -> None:
-    cancelling, _, supply = make(FakeChild(1, "a"))
+    cancelling, _, client = make(FakeChild(1, "a"))
     received = [delivery("b")]
 
     assert cancelling.sift(received) is received
 
-    assert supply.ended == {}
+    assert client.ended == {}
 
 
 def test_what_was_only_just_received_is_cancelled_and_the_rest_passes() -> None:
-    cancelling, _, supply = make()
-    supply.asked = frozenset("b")
+    cancelling, _, client = make()
+    client.asked = frozenset("b")
 
     assert [held.message.id for held in cancelling.sift([delivery(name) for name in "abc"])] == ["a", "c"]
 
-    assert supply.ended == {"b": Cancelled()}
+    assert client.ended == {"b": Cancelled()}
 
 
 def test_what_is_held_ahead_is_taken_back_and_what_was_beside_it_goes_to_others() -> None:
     child = FakeChild(1, "running", "ahead", "other")
-    cancelling, _, supply = make(child)
-    supply.asked = frozenset(["ahead"])
+    cancelling, _, client = make(child)
+    client.asked = frozenset(["ahead"])
 
     cancelling.sift([])
 
-    assert supply.ended == {"ahead": Cancelled()}
-    assert supply.released == ["other"]
+    assert client.ended == {"ahead": Cancelled()}
+    assert client.released == ["other"]
     assert child.posted == []
 
 
 def test_what_runs_is_asked_to_end_once_however_often_it_is_named() -> None:
     child = FakeChild(2, "one", "two", "ahead")
-    cancelling, _, supply = make(child)
+    cancelling, _, client = make(child)
 
     for asked in (["one"], ["one"], ["one", "two"], ["two"], ["two"]):
-        supply.asked = frozenset(asked)
+        client.asked = frozenset(asked)
         cancelling.sift([])
 
     assert child.posted == [[0], [1]]
-    assert supply.ended == {}
-    assert supply.released == []
+    assert client.ended == {}
+    assert client.released == []
 
 
 def test_a_suspect_that_waits_to_run_alone_is_cancelled() -> None:
     child = FakeChild(2, "one", "two")
-    cancelling, slots, supply = make(child)
+    cancelling, slots, client = make(child)
     slots.bury(cast("Child", child), Death(-9, 0))
-    supply.asked = frozenset(["two"])
+    client.asked = frozenset(["two"])
 
     cancelling.sift([])
 
-    assert supply.ended == {"two": Cancelled()}
+    assert client.ended == {"two": Cancelled()}
     assert [held.message.id for held in slots.running] == ["one"]
 
 
@@ -154,23 +155,23 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
     child = FakeChild(2, "stubborn", "innocent")
     child.cancelled[0] = TIMEOUT_PATIENCE
-    upkeep = Upkeep(WorkerOptions(app="tasks:app"))
+    watchdog = Watchdog(WorkerOptions(app="tasks:app"))
 
-    assert not upkeep.condemn(cast("Child", child), TIMEOUT_PATIENCE - 0.01)
-    assert upkeep.condemn(cast("Child", child), TIMEOUT_PATIENCE)
+    assert not watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE - 0.01)
+    assert watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE)
 
     assert child.is_killed
     assert child.verdicts == {0: Cancelled(Run(0, 0))}
-    assert not upkeep.condemn(cast("Child", child), TIMEOUT_PATIENCE + 1)
+    assert not watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE + 1)
 
 
 def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
     child = FakeChild(1, "stubborn")
     child.cancelled[0] = 100.0
-    child.limited[0] = 0.0, Began(0, 0.1, 1.0, "failed")
-    upkeep = Upkeep(WorkerOptions(app="tasks:app"))
+    child.limited[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
+    watchdog = Watchdog(WorkerOptions(app="tasks:app"))
 
-    assert upkeep.condemn(cast("Child", child), 1.0)
+    assert watchdog.condemn(cast("Child", child), 1.0)
 
     assert child.verdicts == {0: Cancelled(Run(0, 0))}
 

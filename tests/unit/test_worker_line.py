@@ -16,7 +16,7 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.child import Child
 from dibs.worker.frames import Cancel, Frame, Setup, Start, Stop, pack
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 
 
 class Supervisor:
@@ -26,7 +26,7 @@ class Supervisor:
         self._socket, theirs = socket.socketpair()
         reader, self._writer = os.pipe()
         os.set_blocking(reader, False)
-        self.line = Line(theirs.detach(), reader)
+        self.line = SupervisorLine(theirs.detach(), reader)
         self._reader = reader
 
     def send(self, *frames: Frame) -> None:

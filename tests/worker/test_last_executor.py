@@ -22,7 +22,9 @@ def test_a_worker_without_an_executor_is_not_ready_and_exits(project):
         assert not (HOME / "broken").exists()
         app.queue("default")
     """)
-    (project.folder / "sitecustomize.py").write_text("import dibs.worker.pause as pause; pause._FIRST = 0.01")
+    (project.folder / "sitecustomize.py").write_text(
+        "import dibs.worker.pause as pause; pause._BACKOFF = pause.Backoff(first=0.01, jitter=False)"
+    )
 
     with project.worker("--metrics", "127.0.0.1:0", PYTHONPATH=str(project.folder)) as worker:
         port = int(re.search(r"127\.0\.0\.1:(\d+)", worker.wait_ready().log)[1])
@@ -34,4 +36,4 @@ def test_a_worker_without_an_executor_is_not_ready_and_exits(project):
 
         assert worker.wait(60) == 2
     assert "No executor is left for jobs:app" in worker.log
-    assert "the others go on" not in worker.log
+    assert "the others continue" not in worker.log

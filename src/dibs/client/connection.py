@@ -1,4 +1,4 @@
-"""An app's way to its broker: which one is meant, and the connection to it, made at first use."""
+"""Chooses an app's broker and connects to it at first use."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dibs.text.escaping import trimmed
 
 
 class ProcessLock:
-    """A lock that a forked child finds free, though a thread of its parent had it."""
+    """A lock that is free in a forked child, even if a thread of the parent held it."""
 
     def __init__(self) -> None:
         self._locks: dict[int, threading.RLock] = {}
@@ -26,8 +26,8 @@ class ProcessLock:
         self._locks[os.getpid()].release()
 
 
-class Connection:
-    """Share it between threads.
+class LazyBroker:
+    """An app's broker and its settings. Thread-safe.
 
     Args:
         url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory. See `create_default`.
@@ -35,7 +35,7 @@ class Connection:
 
     Raises:
         BadURL: the URL can't be read.
-        BadOption: the time is out of bounds.
+        BadOption: the timeout is invalid.
     """
 
     def __init__(self, url: str | None, *, namespace: str, handover_timeout: float, may_declare: bool) -> None:
@@ -54,7 +54,7 @@ class Connection:
         self._used_address: Address | None = None
         #: Whether `_broker` is the default file, and `create_default` has not looked for that file yet.
         self._may_lack_default = False
-        #: What the URL named when it was given; a broker that nobody uses, in an executor say, is not even imported.
+        #: The given URL, resolved against the working directory of that moment.
         self._address: Address | None = None if url is None else read(url)
 
     @property
@@ -101,7 +101,7 @@ class Connection:
         return is_created
 
     def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
-        """Mean another broker from now on, or say whether its file may be made, or wait for less long."""
+        """Switch to another broker or change its settings. See `Dibs.use`."""
         with self._lock:
             self.close()
             self._broker = self._used_address = None
@@ -112,7 +112,7 @@ class Connection:
                 self._may_create = may_create
 
     def close(self) -> None:
-        """Let go of the broker's connections; the next use opens them again."""
+        """Close the broker's connections; the next use opens them again."""
         if self._broker is not None:
             self._broker.close()
 

@@ -1,4 +1,4 @@
-"""The queues that an app names, and how each is to be made, should it not exist."""
+"""The queues that an app names, and their types."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ QueueType = Literal["quorum", "plain-quorum", "classic"]
 
 
 class Queues:
-    """What tasks, consumers and `app.queue` name. A consumer has a say before a task, the user before both."""
+    """The queues of tasks, consumers and `app.queue`. For the type, `app.queue` wins, then a consumer."""
 
     def __init__(self) -> None:
         self._names: set[str] = set()
@@ -25,25 +25,21 @@ class Queues:
 
     @property
     def names(self) -> frozenset[str]:
-        """All of them."""
+        """The names of all queues."""
         return frozenset(self._names)
 
     def add_tasks(self, name: str) -> None:
-        """Add a task's queue: quorum, unless strangers use it too."""
+        """Add a task's queue, which is a quorum queue by default."""
         self._of_tasks[name] = "quorum"
         self._add(name)
 
     def add_plain(self, name: str) -> None:
-        """Add a queue of plain messages, which strangers may declare as well: durable and nothing else."""
+        """Add a consumer's queue. It is a classic queue, as other programs usually declare it."""
         self._of_consumers[name] = "classic"
         self._add(name)
 
     def choose(self, name: str, type: QueueType | None) -> None:  # noqa: A002 -- the word of the API
-        """Add a queue with the type that the user chose, if any.
-
-        Raises:
-            BadName, BadOption: a value is out of bounds.
-        """
+        """Add a queue with the type that the user chose, if any. An invalid value raises a `UsageError`."""
         if type not in ("quorum", "plain-quorum", "classic", None):
             raise BadOption(f"Queue type {type!r}: must be 'quorum', 'plain-quorum' or 'classic'.")
         check_queue_name(name)
@@ -52,38 +48,34 @@ class Queues:
         self._add(name)
 
     def all(self) -> list[Queue]:
-        """Return each with how it is to be made."""
+        """Return all queues with their types."""
         types: dict[str, QueueType] = dict.fromkeys(self._names, "classic")
         types |= self._of_tasks | self._of_consumers | self._chosen
         return [Queue(name=name, type=kind) for name, kind in types.items()]
 
     def check(self, messages: Sequence[Message]) -> None:
-        """Raise if a message is for a queue that is not named here.
-
-        Raises:
-            UnknownQueue: names it, and those that there are.
-        """
+        """Raise `UnknownQueue` if a message is for a queue that the app does not name."""
         for message in messages:
             if message.queue not in self._names:
                 known = ", ".join(sorted(self._names)) or "none"
                 raise UnknownQueue(
-                    f"Queue {message.queue!r} is neither a task's nor declared (there are: {known}). "
+                    f"Queue {message.queue!r} is not declared in this app (its queues: {known}). "
                     f"Declare it with app.queue({message.queue!r})."
                 )
 
     @property
     def is_declared(self) -> bool:
-        """Whether the broker was told of all of them."""
+        """Whether all queues are declared in the broker."""
         return not self._undeclared
 
     def declare(self, broker: Broker) -> None:
-        """Tell the broker of those that it was not told of."""
+        """Declare the queues that are not declared yet."""
         names = frozenset(self._undeclared)
         broker.declare([queue for queue in self.all() if queue.name in names])
         self._undeclared -= names
 
     def forget(self) -> None:
-        """Expect another broker, which knows none of them."""
+        """Mark all queues as undeclared, for a new broker."""
         self._undeclared = set(self._names)
 
     def _add(self, name: str) -> None:

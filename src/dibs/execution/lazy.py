@@ -27,7 +27,7 @@ _DATA = SCALARS | {dict, list}
 _CREATED: ContextVar[list[Any]] = ContextVar("dibs-created-bodies")
 
 
-class Body:
+class DecoratedBody:
     """The innermost function of a decorated task."""
 
     def __init__(self, layers: list[Callable[..., Any]]) -> None:
@@ -35,7 +35,7 @@ class Body:
         self._layers = layers
 
     @staticmethod
-    def of(task: Callable[..., Any]) -> Body | None:
+    def of(task: Callable[..., Any]) -> DecoratedBody | None:
         """Return the body below a task's decorators, or None if it has no decorator."""
         layers = [task]
         while len(layers) < _MOST and (inner := _inner(layers[-1])) is not None and inner not in layers:
@@ -45,7 +45,7 @@ class Body:
         for outer, inner in itertools.pairwise(layers):
             if _is_lazy(inner):
                 _observe(outer, inner)
-        return Body(layers[1:])
+        return DecoratedBody(layers[1:])
 
     def begin(self) -> None:
         """Start observing. Each run has a context of its own, which ends with it."""

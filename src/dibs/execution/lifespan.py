@@ -15,7 +15,7 @@ Hook = Callable[[], Any]
 
 
 class Lifespan:
-    """Runs the start hooks in order, and at the end the stop hooks and the context managers' other halves."""
+    """Runs the start hooks in order. At the end it runs the stop hooks and exits the context managers."""
 
     def __init__(self, starts: Sequence[Hook], stops: Sequence[Hook]) -> None:
         self._starts = starts
@@ -33,7 +33,7 @@ class Lifespan:
         )
 
     async def start(self) -> None:
-        """Run the start hooks; what one raises ends the start, and the managers entered so far are left."""
+        """Run the start hooks. If one raises, exit the managers that were entered."""
         try:
             for hook in self._starts:
                 await self._enter(hook)
@@ -42,17 +42,14 @@ class Lifespan:
             raise
 
     async def stop(self) -> None:
-        """Run the stop hooks, then leave the context managers, last entered first.
-
-        All of them, whatever one of them raises; that is raised at the end.
-        """
+        """Run all stop hooks, then exit the context managers in reverse order. An error is raised at the end."""
         hooks = AsyncExitStack()
         for hook in reversed(self._stops):
             hooks.push_async_callback(_call, hook)
         try:
             await hooks.aclose()
         finally:
-            await self._stack.aclose()  # told of no error: a manager without `finally` is left properly too
+            await self._stack.aclose()  # without the error, so a manager without `finally` cleans up too
 
     async def _enter(self, hook: Hook) -> None:
         made = hook()
@@ -68,7 +65,7 @@ def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
     """Raise `BadTask` if calling a hook would fail or do nothing. A hook with an `argument` is never awaited."""
     name = name_of(hook)
     if not callable(hook):
-        raise BadTask(f"A hook must be a function, and this {name} is not a function.")
+        raise BadTask(f"This {name} is not a function, so it cannot be a hook.")
     if argument and is_async(hook):
         raise BadTask(
             f"The hook {name} is a coroutine function, but is never awaited. Use a plain function, or "
@@ -78,7 +75,7 @@ def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
         raise BadTask(f"The hook {name} must take one argument: {argument}.")
     if inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook):
         raise BadTask(
-            f"{name} is a generator: calling it runs nothing of it. Decorate it with @contextmanager or "
+            f"{name} is a generator: calling it does not run its body. Decorate it with @contextmanager or "
             "@asynccontextmanager."
         )
 
@@ -106,4 +103,4 @@ def finish(coroutine: Coroutine[Any, Any, None]) -> None:
     except StopIteration:
         return
     coroutine.close()
-    raise RuntimeError("An on_start or on_stop hook returned something to await, but is no coroutine function.")
+    raise RuntimeError("An on_start or on_stop hook returned an awaitable. Define the hook with `async def`.")

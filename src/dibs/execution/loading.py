@@ -1,4 +1,4 @@
-"""From `module:app` to the app."""
+"""Imports the app that `module:app` names."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
     The working directory comes first on the module path, as in a program that is started there.
 
     Args:
-        place: `module:app`; without the second part `app` is meant. The module may be written as a file,
+        place: `module:app`; the second part defaults to `app`. The module may be written as a file,
             `examples/tasks.py:app`: its folder then comes first on the module path, and the module has the
             file's name, as in `python examples/tasks.py`, so that producer and worker call its tasks the same.
             A file of a package is imported as part of the package, unless that is the working directory.
         imports: modules to import first, with the module path unchanged.
 
     Raises:
-        AppNotFound: no such module, file or name, or it is no `Dibs`, or the module can't be imported: then the
-            text has its traceback.
+        AppNotFound: no such module, file or name, or the object is not a `Dibs`. If the import fails, the message
+            has its traceback.
     """
     module_name, _, attribute = place.partition(":")
     if module_name == "dibs":
@@ -98,7 +98,9 @@ def _find_app(module: ModuleType, attribute: str) -> Dibs:
     if isinstance(app, Dibs):
         return app
     names = [name for name, value in vars(module).items() if isinstance(value, Dibs)]
-    hint = f"Write {module.__name__}:{names[0]}." if names else "Make one in it: app = Dibs()."
+    hint = f"Write {module.__name__}:{names[0]}." if names else "Create one in it: app = Dibs()."
     if app is None:
         raise AppNotFound(f"Module {module.__name__!r} has no {attribute!r}. {hint}")
-    raise AppNotFound(f"{attribute!r} of module {module.__name__!r} is a {type(app).__name__}, no Dibs app. {hint}")
+    raise AppNotFound(
+        f"{attribute!r} of module {module.__name__!r} is a {type(app).__name__}, not a Dibs app. {hint}"
+    )

@@ -1,7 +1,4 @@
-"""One delivery, run: from its message to its outcome. Knows no broker.
-
-What follows a failure is decided here, as a value that the supervisor records.
-"""
+"""Runs one call and turns its result or exception into an outcome. Knows no broker."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from dibs.errors import BadArguments, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import FORKS, exit_child, is_success
 from dibs.execution.hooks import Hooks
-from dibs.execution.lazy import Body, find_unevaluated
+from dibs.execution.lazy import DecoratedBody, find_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
 from dibs.model.message import Message, now_ms
@@ -45,11 +42,11 @@ from dibs.text.logformat import FORMAT, one_line
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-#: How much is shown of a result that is too large to be kept, in characters.
+#: The number of characters shown of a result that is too large to keep.
 _SHOWN = 200
-#: Seconds in which a job that is over is known to be, or another process may run it.
+#: Seconds that a drained job waits for another job, which another process may be running.
 _PATIENCE = 5.0
-#: Said of a private job's result without a JSON form: why it has none may tell what it is.
+#: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "The result is not kept: it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
 _UNSTARTED = (
@@ -59,7 +56,7 @@ _UNSTARTED = (
 
 
 class Unwatched:
-    """A run that nothing interrupts, nobody takes away and nobody listens to: `app.drain()`."""
+    """The `Watch` of `app.drain()`, which has no interrupts and records no progress or log."""
 
     keeps_log = False
     is_cancelled = False
@@ -75,7 +72,7 @@ class Unwatched:
         return function(*args, **kwargs)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
-        """Return None: whoever runs the coroutine has cancelled it, or what it waited for was."""
+        """Return None, because this watch never cancels a coroutine."""
         del error
         return None
 
@@ -84,22 +81,22 @@ class Unwatched:
         return False
 
     def progress(self, done: float, total: float | None, note: str) -> None:
-        """Hear nothing."""
+        """Ignore the progress."""
 
     def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the word of the API
-        """Raise unless that job ends soon: nothing else is run here meanwhile."""
+        """Raise unless that job ends soon, because this process runs no other job meanwhile."""
         from concurrent.futures import wait  # noqa: PLC0415 -- an executor may need none of it
 
         wait([ending], _PATIENCE)
         if not ending.done():
             raise ResultPending(
-                f"Job {id} is not over, and nobody runs it while app.drain() runs this one. Hand it over at the end "
+                f"Job {id} is not finished, and cannot run while app.drain() runs this job. Enqueue it at the end "
                 "of the task, or give result() a timeout.",
                 id=id,
             )
 
     def log(self, lines: Sequence[str]) -> None:
-        """Keep nothing."""
+        """Ignore the lines."""
 
     def lines(self) -> list[str]:
         """Return nothing."""
@@ -116,17 +113,16 @@ class Call(msgspec.Struct, frozen=True):
     policy: Policy
     is_async: bool
     #: Set if decorators wrap the function.
-    body: Body | None = None
+    body: DecoratedBody | None = None
     #: Set if `around` hooks wrap the run.
     hooks: Hooks | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
-        """Run a plain function and judge how it ended.
+        """Run a plain function and return its outcome.
 
         Args:
             watch: calls the function.
-            passing: what is to pass through rather than be judged: the user's Ctrl-C in `app.drain()`. An
-                executor has no terminal, so there it can only be the task's own doing.
+            passing: exceptions to propagate, such as the user's Ctrl-C in `app.drain()`.
         """
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch)
@@ -155,15 +151,15 @@ class Call(msgspec.Struct, frozen=True):
         if type(result) not in codec.SCALARS and inspect.isawaitable(result):
             return self._never_ran(
                 result,
-                "is no coroutine function, but returned something to await, so nothing of it ran. If a decorator "
+                "is not a coroutine function, but returned an awaitable, which never ran. If a decorator "
                 "hides the coroutine function, make the decorator's own function `async def`.",
                 run,
             )
         return self._done(result, run)
 
     async def arun(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
-        """Run a coroutine function and judge how it ended; a cancellation that is not `watch`'s passes on."""
-        import asyncio  # noqa: PLC0415 -- who runs this has it imported
+        """Run a coroutine function and return its outcome. A cancellation from outside `watch` propagates."""
+        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
 
         __tracebackhide__ = True
         job = CurrentJob(self.message, watch)
@@ -193,12 +189,12 @@ class Call(msgspec.Struct, frozen=True):
             exit_child(None)
         run = _over(watch, started)
         if inspect.iscoroutine(result):
-            why = "returned a coroutine that nobody awaited, so nothing of that ran. Write `return await …`."
+            why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
         return self._done(result, run)
 
     def _done(self, result: Any, run: Run) -> Outcome:
-        """Return the outcome of a run that returned. A result that can't be kept is no reason to do it again."""
+        """Return the outcome of a run that returned. A result that cannot be stored does not cause a retry."""
         if self.body is not None and self.body.has_not_run(result):
             return self._never_ran(result, _UNSTARTED, run)
         try:
@@ -211,7 +207,7 @@ class Call(msgspec.Struct, frozen=True):
             run = self._warn_unevaluated("Prepared", run)
         if len(data) <= RESULT_BYTES:
             return Done(data, None, run)
-        note = f"The result is not kept: {len(data)} bytes of JSON, where {RESULT_BYTES} are the most."
+        note = f"The result is not kept: {len(data)} bytes of JSON; the limit is {RESULT_BYTES}."
         if not self.message.is_private:
             note += f" It begins: {visible(data[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
         return Done(None, note, run)
@@ -227,7 +223,7 @@ class Call(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(run, log=[*run.log, logging.Formatter(FORMAT).format(record)][-LOG_LINES:])
 
     def _raised(self, watch: Watch, error: BaseException, started: int) -> Outcome:
-        """Return the outcome of a run that raised. What it raises because it is cancelled is no failure."""
+        """Return the outcome of a run that raised. An exception in a cancelled job is not a failure."""
         run = _over(watch, started)
         if watch.is_cancelled:
             return Cancelled(run)
@@ -246,7 +242,7 @@ class Call(msgspec.Struct, frozen=True):
         return Dead("failed", f"{name} {why}", run=run)
 
     def judge(self, error: BaseException, run: Run | None = None) -> Outcome:
-        """Return what is to follow a run that raised."""
+        """Decide between a retry and a dead letter after an exception."""
         policy, message = self.policy, self.message
         parts = list(_parts(error))
         text = _describe(error)
@@ -261,22 +257,22 @@ class Call(msgspec.Struct, frozen=True):
         return RetryIn(delay, message.after_failure(text), run)
 
     def judge_overtime(self) -> Outcome:
-        """Return what is to follow a run that took longer than its time limit."""
+        """Return the outcome of a run that exceeds its time limit."""
         return self.judge(JobTimeout(overtime_text(self.policy.timeout or 0.0)))
 
 
 def overtime_text(timeout: float) -> str:
-    """Say that a run took longer than so many seconds."""
+    """Return the error message for an exceeded time limit."""
     return f"The job ran longer than its time limit of {timeout:g} s."
 
 
 def _over(watch: Watch, started: int) -> Run:
-    """Return the record of a run that is over just now."""
+    """Return the record of a run that has just ended."""
     return Run(started, now_ms(), watch.lines())
 
 
 def _parts(error: BaseException) -> Iterator[BaseException]:
-    """Yield an error and, as a TaskGroup wraps what its tasks raise, those in it."""
+    """Yield an exception and, for a group, all exceptions in it."""
     yield error
     if isinstance(error, BaseExceptionGroup):
         for one in error.exceptions:
@@ -291,7 +287,7 @@ def _is_all(error: BaseException, kinds: ErrorKinds) -> bool:
 
 
 def _describe(error: BaseException) -> str:
-    """Return the error with its traceback, from the task's own frame on: those around it hide themselves."""
+    """Return the traceback from the task's own frame on, so that `error_class` can read the class from it."""
     trace = error.__traceback__
     while trace is not None and "__tracebackhide__" in trace.tb_frame.f_code.co_varnames:
         trace = trace.tb_next

@@ -13,7 +13,7 @@ import msgspec
 from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
 from dibs.execution.hooks import Hooks, blame, name_of
-from dibs.execution.lazy import Body
+from dibs.execution.lazy import DecoratedBody
 from dibs.execution.run import Call
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
@@ -50,9 +50,9 @@ class Runner:
         self._default_policy = default_policy
         self._unknown_task_limit = unknown_task_limit
         #: The tasks whose modules are completely imported.
-        self._loaded = {name: (task, Body.of(task.function)) for name, task in tasks.items()}
+        self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
         self._loading = threading.RLock()
-        self._listener_bodies = {queue: Body.of(listener.function) for queue, listener in listeners.items()}
+        self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
     def begin(self, message: Message) -> Call | Outcome:
         """Return the call that a message asks for, or its outcome if there is nothing to call."""
@@ -80,7 +80,7 @@ class Runner:
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
         return Call(message, task.function, args, kwargs, policy, task.is_async, body, hooks)
 
-    def _load(self, message: Message, name: str) -> tuple[AnyTask, Body | None] | Call | Outcome:
+    def _load(self, message: Message, name: str) -> tuple[AnyTask, DecoratedBody | None] | Call | Outcome:
         """Return a task that was not registered at the start, or what becomes of its message."""
         with self._loading:  # a task is registered before the rest of its module is imported
             if name not in self._tasks and self._is_plain(message):
@@ -96,7 +96,7 @@ class Runner:
                     message, _raise, (error,), {}, policy, is_async=False, hooks=self._hooks.only_integrations()
                 )
             if task.name not in self._loaded:
-                self._loaded[task.name] = task, Body.of(task.function)
+                self._loaded[task.name] = task, DecoratedBody.of(task.function)
             return self._loaded[task.name]
 
     def _find(self, name: str) -> AnyTask | None:
@@ -154,8 +154,8 @@ class Runner:
         since = min(message.unknown_since or now, now)  # another program may have set a time in the future
         waited = (now - since) / 1000
         text = (
-            f"Job {message.id} names task {name!r}, which no worker that saw it knows. Import the module that "
-            "defines it in the one that the worker is given. This one knows "
+            f"Job {message.id} names task {name!r}, which is not registered in any worker that received it. "
+            "Import the task's module in the module of the app. This worker has: "
             f"{', '.join(sorted(self._tasks)) or 'none'}."
         )
         if waited >= self._unknown_task_limit:
@@ -177,5 +177,5 @@ def _expired(message: Message, late: float) -> Dead:
     if message.error is None:
         return Dead("expired", f"Expired {late:.1f} s before a worker was free to start it.")
     # The note follows the earlier error. A job that has failed keeps that reason.
-    text = f"{message.error.rstrip()}\nExpired {late:.1f} s before it could be tried again."
+    text = f"{message.error.rstrip()}\nExpired {late:.1f} s before it could be retried."
     return Dead("failed" if message.attempt > 1 else "expired", clip_error(text))

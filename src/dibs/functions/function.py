@@ -1,7 +1,6 @@
-"""A function, seen from outside: what it is called, what it can be called with, and the JSON form of its calls.
+"""A function's name and signature, and the body of its jobs: `{"args": [...], "kwargs": {...}}`.
 
-Knows the body of a job, `{"args": [...], "kwargs": {...}}`, and nothing of queues. Only who registers functions, or
-runs them, needs it: that takes `inspect`, a sixth of the time of `import dibs`.
+It is imported on demand, because `inspect` would add a sixth to the time of `import dibs`.
 """
 
 from __future__ import annotations
@@ -36,10 +35,9 @@ class Unreadable(Exception):
 
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
-    """A job's body with its values still undecoded; a stranger may leave either part out.
+    """A job's body with undecoded values. Another program may omit either key.
 
-    A part of another name is refused: most likely it is one of these two, misspelt, and without it the task would
-    run with its defaults.
+    Other keys are refused: with a misspelt key, the task would run with its defaults.
     """
 
     args: list[msgspec.Raw] = []
@@ -47,7 +45,7 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Signature:
-    """What a task can be called with, and the JSON form of its calls."""
+    """Checks, encodes and decodes the calls of one task."""
 
     def __init__(self, function: Callable[..., Any], name: str) -> None:
         self._function = function
@@ -55,7 +53,7 @@ class Signature:
         try:
             self._signature = signature_of(function)
         except (TypeError, ValueError) as error:
-            raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in a function of yours.") from None
+            raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in your own function.") from None
         parameters = self._signature.parameters.values()
         self._positional = [
             p.name for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)
@@ -63,7 +61,7 @@ class Signature:
         self._rest = next((p.name for p in parameters if p.kind is _Kind.VAR_POSITIONAL), None)
         self._keywords = {p.name for p in parameters if p.kind in (_Kind.KEYWORD_ONLY, _Kind.POSITIONAL_OR_KEYWORD)}
         self._others = next((p.name for p in parameters if p.kind is _Kind.VAR_KEYWORD), None)
-        #: With so many positional arguments and no others it can be called, whatever they are: `bind` need not look.
+        #: The numbers of positional arguments that make a valid call without keywords, so that `bind` is skipped.
         self._fitting = _fitting(list(parameters))
 
     def encode(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
@@ -178,12 +176,12 @@ class Signature:
             return self._signature.bind(*args, **kwargs)
         except TypeError as error:
             advice = "" if self._others else habits.advise(key for key in kwargs if key not in self._keywords)
-            raise BadArguments(f"{self._name}{self._signature} can't be called so: {error}.{advice}") from None
+            raise BadArguments(
+                f"{self._name}{self._signature} does not accept these arguments: {error}.{advice}"
+            ) from None
 
     def _read_at_once(self, body: bytes) -> Any:
-        """Return the arguments as one structure where all are positional, as is the rule; None: `_decode_values`
-        must look.
-        """
+        """Decode a call with only positional arguments in one step; return None if `_decode_values` is needed."""
         if (decoder := self._decoder_at_once) is None:
             return None
         try:
@@ -207,10 +205,10 @@ class Signature:
             raise BadArguments(f"The result of task {self._name}: {one_line(error)}.") from error
 
     def _decode_values(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
-        """Decode each value by its parameter's annotation; whether they make a call together is not looked at."""
+        """Decode each value by its parameter's annotation, without checking that they form a valid call."""
         decoders = self._decoders
         try:
-            body.decode()  # values stay undecoded at first, and with them what is no UTF-8
+            body.decode()  # the decoder does not check raw values for valid UTF-8
             raw = _BODY_DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise Unreadable(one_line(error)) from None
@@ -239,7 +237,7 @@ class Signature:
 
     @functools.cached_property
     def _result_decoder(self) -> msgspec.json.Decoder[Any]:
-        """The decoder of what is returned: apart, as a worker has no need of it."""
+        """The decoder of the result, which a worker never needs."""
         return self._decoder("The result", self._hints.get("return", Any))
 
     @functools.cached_property
@@ -254,16 +252,13 @@ class Signature:
 
     @functools.cached_property
     def _sure_types(self) -> tuple[Any, ...] | None:
-        """The positional arguments' types; None where only decoding tells whether a value of theirs comes back."""
+        """The types of the positional parameters; None unless all of them survive JSON unchanged."""
         types = tuple(self._decoders[name].type for name in self._positional)
         return types if _SURE.issuperset(types) else None
 
     @functools.cached_property
     def _decoder_at_once(self) -> msgspec.json.Decoder[Any] | None:
-        """A decoder of whole bodies, in a quarter of the time that a decoder per value takes.
-
-        None where a type can stand for itself only.
-        """
+        """A decoder of whole bodies, four times as fast as one per value; None if the types cannot be combined."""
         decoders = self._decoders
         fields = [(f"p{place}", decoders[name].type, msgspec.UNSET) for place, name in enumerate(self._positional)]
         try:
@@ -363,21 +358,17 @@ def _annotated(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def is_async(function: Callable[..., Any]) -> bool:
-    """Tell whether a call of it has to be awaited."""
+    """Tell whether a call must be awaited."""
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 def check_function(function: Callable[..., Any]) -> None:
-    """Raise if a worker could not call it, or if calling it would do nothing.
-
-    Raises:
-        BadTask: a method, a generator, a class, or nothing that can be called.
-    """
+    """Raise `BadTask` for a method, a generator, a class, or an object that is not callable."""
     name = getattr(function, "__qualname__", repr(function))
     if not callable(function) or inspect.isclass(function):
-        raise BadTask(f"{name} is no function. Decorate a function that does the work.")
+        raise BadTask(f"{name} is not a function. Decorate a function that does the work.")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise BadTask(f"{name} is a generator: calling it runs nothing of it. Return a value instead of yielding.")
+        raise BadTask(f"{name} is a generator: calling it does not run its body. Return a value instead of yielding.")
     if inspect.isfunction(function) and _is_in_class(name) and _first_parameter(function) in {"self", "cls"}:
         raise BadTask(f"{name} is a method; a worker has no object to call it on. Make it a function.")
 
@@ -417,11 +408,11 @@ def is_interactive(function: Callable[..., Any]) -> bool:
 
 
 def _main_module(function: Callable[..., Any]) -> str:
-    """Return the name under which others import the program that `function` stands in."""
+    """Return the name by which other processes import the program that defines `function`."""
     # Not sys.modules["__main__"]: in a spawned child that is still another one while the program is imported.
     return name_program(getattr(inspect.unwrap(function), "__globals__", {}))
 
 
-#: What can be written as JSON of these comes back as it was.
+#: Values of these types survive JSON unchanged.
 _SURE = frozenset((str, int, float, bool))
 _BODY_DECODER = msgspec.json.Decoder(_Body)

@@ -1,7 +1,4 @@
-"""What a Python file is called as a module: by the program that it is, and by the worker that is given it.
-
-Both ask here, so that the worker knows the tasks of the jobs that the program hands over.
-"""
+"""Finds the module name of a Python file, so that a script and its worker give its tasks the same names."""
 
 from __future__ import annotations
 
@@ -15,9 +12,9 @@ MAIN = ("__main__", "__mp_main__")
 
 
 def find_module(file: str) -> tuple[str, str]:
-    """Return the folder that a file is to be imported from, and its module's name there.
+    """Return the folder from which to import a file, and its module name.
 
-    A file of a package is a part of it, unless the package is the working directory: its files are programs there.
+    A file in a package is imported as part of it, unless the package is the working directory.
     """
     folder, base = os.path.split(os.path.abspath(file))
     name = os.path.splitext(base)[0]

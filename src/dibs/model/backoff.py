@@ -17,13 +17,13 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
         BadOption: a duration below 0 or over 400 days, a factor below 1, or a limit below `first`.
     """
 
-    #: Before the second attempt.
+    #: The delay before the first retry.
     first: float = 15.0
-    #: What each further wait is multiplied by.
+    #: Each further delay is multiplied by this.
     factor: float = 2.0
-    #: No wait is longer.
+    #: The longest delay.
     limit: float = 3600.0
-    #: Take a random point of the upper half, so that a burst of failures spreads out.
+    #: Shorten each delay by up to half at random, so that a burst of failures spreads out.
     jitter: bool = True
 
     def __post_init__(self) -> None:
@@ -32,7 +32,7 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
             0 <= self.first <= self.limit <= LONGEST_DELAY and self.factor >= 1
         ):
             raise BadOption(
-                f"Backoff(first={self.first!r}, factor={self.factor!r}, limit={self.limit!r}) makes no sense: first "
+                f"Backoff(first={self.first!r}, factor={self.factor!r}, limit={self.limit!r}) is invalid: first "
                 "must be at least 0, factor at least 1, and limit from first to 400 days in seconds."
             )
 
@@ -47,6 +47,6 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
             delay = float(self.limit)
         if not self.jitter:
             return delay
-        from random import uniform  # noqa: PLC0415 -- takes a millisecond to import, and only who fails needs it
+        from random import uniform  # noqa: PLC0415 -- keeps `import dibs` light
 
         return delay * uniform(0.5, 1.0)

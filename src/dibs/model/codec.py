@@ -1,6 +1,6 @@
 """Values as JSON, and back.
 
-Never pickle: what comes off a wire may have been written by anybody.
+Never pickle, because any program can write to a queue.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def encode(value: Any) -> bytes:
     Raises:
         BadArguments: it has no JSON form.
     """
-    if value is None:  # what most tasks return, and it would be looked through for NaN
+    if value is None:  # the usual result; this skips the search for NaN
         return b"null"
     try:
         data = ENCODER.encode(value)
@@ -42,7 +42,7 @@ def encode(value: Any) -> bytes:
 
 
 def decode(data: bytes) -> Any:
-    """Return the value that this JSON is.
+    """Decode JSON.
 
     Raises:
         BadArguments: it is nested too deeply for this interpreter.
@@ -72,20 +72,20 @@ def encode_plain(body: Any) -> tuple[bytes, str]:
 
 
 def check_headers(headers: Mapping[str, Any]) -> None:
-    """Raise if every broker could not carry these headers of a plain message.
+    """Check that every broker can carry these headers.
 
     Raises:
-        BadArguments: a name is dibs' own or no text, or a value has no JSON form or a number of over 64 bits.
+        BadArguments: a name is reserved or not a str, or a value has no JSON form or is an integer over 64 bits.
     """
     for name, value in headers.items():
         if not isinstance(name, str) or not name or name.startswith(PREFIX):
-            raise BadArguments(f"Header {name!r}: a header's name is a text that does not begin with 'dibs-'.")
+            raise BadArguments(f"Header {name!r}: the name must be a non-empty str that does not begin with 'dibs-'.")
         try:
             encode(value)
         except BadArguments as error:
             raise BadArguments(f"Header {name!r}: {error}") from None
         if any(isinstance(leaf, int) and not -(2**63) <= leaf < 2**64 for leaf in _leaves(value)):
-            raise BadArguments(f"Header {name!r}: a whole number of over 64 bits. Send it as text.")
+            raise BadArguments(f"Header {name!r}: an integer of over 64 bits. Send it as text.")
 
 
 def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
@@ -114,7 +114,7 @@ def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _to_json(value: Any) -> Any:
-    """Return what msgspec can write in place of a value that it doesn't know."""
+    """Convert a value that msgspec does not support into one that it does."""
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
         return _dump(value)
     for kind, to_plain in _PLAIN:
@@ -137,13 +137,13 @@ def _dump(model: Any) -> Any:
     """Return a pydantic model, without importing pydantic, as its own validation reads it back: by alias or by name.
 
     Raises:
-        TypeError: it would be another one in the worker.
+        TypeError: the model would arrive changed.
     """
     for by_alias in (True, False):
         data = model.model_dump(mode="json", by_alias=by_alias)
         try:
             again = type(model).model_validate_json(msgspec.json.encode(data))
-        except ValueError:  # pydantic's own is one
+        except ValueError:  # includes pydantic's ValidationError
             continue
         if again.model_dump() == model.model_dump():
             return data
@@ -154,7 +154,7 @@ def _dump(model: Any) -> Any:
 
 
 def one_line(error: Exception) -> str:
-    """Return what an error says; a type's own validation may be long-winded."""
+    """Return an error's message on one line."""
     if isinstance(error, RecursionError):
         return "the value contains itself or is nested too deeply"
     return " ".join(str(error).split()).removesuffix(".") or type(error).__name__
@@ -179,12 +179,12 @@ def find_non_json(pending: list[Any]) -> tuple[Any, Literal["value", "dict key"]
 
 
 def contains_nan(value: Any) -> bool:
-    """Tell whether a NaN or infinity is in there; msgspec would write it as null."""
+    """Tell whether a value contains NaN or infinity; msgspec would write it as null."""
     return any(isinstance(leaf, float) and not math.isfinite(leaf) for leaf in _leaves(value))
 
 
 def _leaves(value: Any) -> Iterator[Any]:
-    """Yield the numbers, texts and so on that a value has in it."""
+    """Yield the scalars in a value."""
     waiting = [msgspec.to_builtins(value, enc_hook=_to_json)]
     while waiting:
         match waiting.pop():
@@ -196,7 +196,7 @@ def _leaves(value: Any) -> Iterator[Any]:
                 yield leaf
 
 
-#: Kinds that are subclassed, by templates' safe text, NumPy and pendulum say, and how one of their own is had.
+#: Types that libraries such as NumPy and pendulum subclass, each with the conversion to its plain form.
 _PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (int, int.__int__),

@@ -1,7 +1,4 @@
-"""What a broker finds when it looks at what it stands on, for `dibs doctor`. Values only; nothing is judged here.
-
-Each broker fills in the part that is its own. Times are ms since 1970.
-"""
+"""The facts that a broker collects for `dibs doctor`, which judges them. Times are ms since 1970."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ from typing import Literal
 
 import msgspec
 
-#: What a login can be allowed to do with a thing in RabbitMQ.
+#: A permission in RabbitMQ.
 Right = Literal["configure", "write", "read"]
 
 
@@ -17,7 +14,7 @@ class FileFacts(msgspec.Struct, frozen=True, kw_only=True):
     """One of the files of an SQLite database, or their directory."""
 
     path: str
-    #: Who owns it, as a number.
+    #: The owner's user id.
     owner: int
     #: The permission bits.
     mode: int
@@ -32,7 +29,7 @@ class Lodger(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     pid: int
     lock: str
-    #: How many jobs are its own.
+    #: The number of jobs that it holds.
     held: int
     #: Its lock file proves neither that it lives nor that it is dead.
     is_unproven: bool
@@ -41,28 +38,28 @@ class Lodger(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What an SQLite database stands on."""
+    """The state of an SQLite database and its file system."""
 
     path: str
     #: The version of the library.
     sqlite: str
-    #: What is wrong with the file, should it be of no use; then the rest is what could be seen all the same.
+    #: Why the file is unusable, if it is. The other fields are then incomplete.
     trouble: str | None = None
-    #: It is not there, and a worker would make it.
+    #: The file does not exist; a worker would create it.
     is_missing: bool = False
     #: SQLite says that it is damaged.
     is_damaged: bool = False
-    #: The form of the tables, and the one that this dibs knows. None: there are none.
+    #: The file's schema version (None without tables), and the version that this dibs supports.
     schema: int | None = None
     known_schema: int
-    #: The type of the file system; "": the system does not tell.
+    #: The type of the file system; "" if it is unknown.
     filesystem: str = ""
-    #: Other kernels may write to it as well; and the URL says to use it all the same.
+    #: Whether it is a network file system, and whether the URL allows that.
     is_network: bool = False
     is_allowed: bool = False
     free_bytes: int = 0
     size_bytes: int = 0
-    #: How much of the WAL is still to be copied into the database. None: it can't be told.
+    #: The part of the WAL that awaits a checkpoint; None if it is unknown.
     wal_backlog_bytes: int | None = None
     #: Processes that read at this moment, which keeps the WAL from being emptied.
     readers: list[int] = []
@@ -74,21 +71,21 @@ class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
     run_directory: str
     has_run_directory: bool = True
     workers: list[Lodger] = []
-    #: Rows of jobs in a state that there is not.
+    #: Rows of jobs with an invalid state.
     strange_rows: int = 0
-    #: Tables of others in the same file.
+    #: Other programs' tables in the same file.
     other_tables: list[str] = []
     #: Copies of the file that a migration has left.
     copies: list[str] = []
-    #: What `PRAGMA quick_check` said; None: it was not asked for.
+    #: The output of `PRAGMA quick_check`; None if it was not run.
     damage: list[str] | None = None
 
 
 class Difference(msgspec.Struct, frozen=True, kw_only=True):
-    """What exists in another form than dibs would give it."""
+    """A queue or stream whose arguments differ from those that dibs would declare."""
 
     name: str
-    #: The argument, and both values of it, as the server says them.
+    #: The argument, and both values of it, as the server reports them.
     argument: str
     wanted: str
     found: str
@@ -97,7 +94,7 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Denial(msgspec.Struct, frozen=True, kw_only=True):
-    """A right that this login lacks."""
+    """A permission that this user lacks."""
 
     right: Right
     #: The queue or exchange.
@@ -105,39 +102,39 @@ class Denial(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PolicyFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """A policy that applies to a queue of dibs'."""
+    """A policy that applies to one of the queues."""
 
     name: str
-    #: It is an operator's, which are cleared by another command.
+    #: It is an operator policy, which another command clears.
     is_operators: bool = False
     queue: str
     definition: dict[str, str | int]
 
 
 class ManagementFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What RabbitMQ's management API adds."""
+    """The facts from RabbitMQ's management API."""
 
     #: The server's clock, against this machine's, in seconds: above 0, it is ahead.
     clock_offset: float | None = None
     policies: list[PolicyFacts] = []
-    #: For how many ms a message of a queue may be held, as far as it is told: by 4.0, of queues with consumers.
+    #: The consumer timeout of each queue in ms. RabbitMQ 4.0 reports it for queues with consumers.
     limits: dict[str, int] = {}
-    #: In words: what is wrong, and on which node.
+    #: A description of each alarm, with its node.
     alarms: list[str] = []
 
 
 class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """What there is in a RabbitMQ server."""
+    """The state of a RabbitMQ server."""
 
     #: As in "3.10.8".
     version: str
     user: str
     virtual_host: str
-    #: The names that are looked for begin so: the namespace with its dot, or nothing.
+    #: The prefix of all names: the namespace with its dot, or nothing.
     prefix: str = ""
-    #: Nothing of dibs' is there at all: it was never used.
+    #: dibs has never used this namespace.
     is_fresh: bool = False
-    #: What the server said when it took nothing more; None: it takes what is published.
+    #: The server's reason for blocking publishers; None if it does not block them.
     alarm: str | None = None
     #: The queues that are down, silent or exclusive to another connection, each with the error.
     unavailable: dict[str, str] = {}
@@ -145,21 +142,21 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     denials: list[Denial] = []
     #: The delay levels that are missing below the highest one that is there.
     missing_levels: list[str] = []
-    #: How many delayed messages found no queue any more, and the queue that they are in.
+    #: The number of delayed messages whose queue no longer existed.
     lost: int = 0
-    #: Streams of the ledger that there are not, and those of another form.
+    #: The ledger's streams that are missing, and those with other arguments.
     missing_streams: list[str] = []
     other_streams: list[Difference] = []
-    #: There is a ledger that can be asked.
+    #: The ledger can be queried.
     has_ledger: bool = False
-    #: Exchanges by which workers are asked how they are, and answer, that there are not.
+    #: The missing exchanges for the workers' status requests and replies.
     missing_exchanges: list[str] = []
-    #: None: it could not be asked.
+    #: None if the management API is unavailable.
     management: ManagementFacts | None = None
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """What a broker found out, all of it without changing anything."""
+    """All facts about a broker. Collecting them changes nothing."""
 
     #: Where the broker is, for people.
     location: str
@@ -167,9 +164,9 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     server: str
     store: StoreFacts | None = None
     rabbitmq: ServerFacts | None = None
-    #: What could not be looked at, and why.
+    #: The checks that were skipped, each with its reason.
     not_asked: list[str] = []
-    #: Queues, jobs and workers can be asked for, and nothing is made by that.
+    #: Whether queues, jobs and workers can be queried without creating anything.
     has_queues: bool = True
     has_jobs: bool = True
     has_workers: bool = True

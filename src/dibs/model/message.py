@@ -1,8 +1,4 @@
-"""A message, and a message in one worker's hands.
-
-A `Message` is a value: what the broker keeps and what travels between supervisor and executor. It knows
-neither how a broker stores it nor how a task reads its body.
-"""
+"""A message and its delivery to a worker. Neither knows how a broker stores it or how a task reads its body."""
 
 from __future__ import annotations
 
@@ -16,23 +12,23 @@ import msgspec
 
 from dibs.model.headers import read_tags
 
-#: What a job gets that names no priority: the middle, so that there is room on both sides.
+#: The middle of the range, which leaves room on both sides.
 DEFAULT_PRIORITY = 4
-#: In seconds: a year and a bit. Further ahead, RabbitMQ's delay levels end.
+#: In seconds. RabbitMQ's delay levels reach no further.
 LONGEST_DELAY = 400 * 86400.0
-#: For how many seconds the ledger keeps what became of a job, unless its task says otherwise.
+#: Seconds for which the ledger keeps a finished job.
 DEFAULT_KEEP = 86400.0
-#: Ms between the making of an id and the hand-over of the job that it was made for.
+#: The most milliseconds between the creation of an id and the enqueue of its job.
 _AT_ONCE = 100
-#: Ids for which random numbers are fetched from the system at a time.
+#: The number of ids per request for random bytes.
 _FETCHED = 64
 
 
-# No message leads back to itself, so the collector need not look at the tens of thousands that there may be.
+# A message is never part of a cycle, so the garbage collector can skip it.
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """A job's form on the wire, or a plain message from elsewhere."""
+    """A job as the broker stores it, or a plain message from any program."""
 
-    #: The payload as it came. A job's is `{"args": [...], "kwargs": {...}}` in JSON.
+    #: The payload. A job's is `{"args": [...], "kwargs": {...}}` in JSON.
     body: bytes
     #: The queue's name, without the namespace.
     queue: str
@@ -44,33 +40,31 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     #: The sender's headers. Names that begin with `dibs-` carry optional fields, such as the tags.
     headers: dict[str, Any] = {}
     #: Standard AMQP properties that have no field here (`correlation_id`, `reply_to`, `content_encoding`,
-    #: `user_id`, `app_id`, `expiration`): carried, never acted on.
+    #: `user_id`, `app_id`, `expiration`): passed on, never interpreted.
     properties: dict[str, Any] = {}
     #: 0 (last) to 9 (first).
     priority: int = DEFAULT_PRIORITY
-    #: Which run the next one is, from 1.
+    #: The number of the next attempt, from 1.
     attempt: int = 1
     #: How many executors and workers this job has killed.
     crashes: int = 0
-    #: It runs alone: it was there when an executor or a worker died. Should a worker die with it once more, that is
-    #: put down to it.
+    #: The job runs alone, because it was held when an executor or a worker died. The next death counts as its crash.
     is_suspect: bool = False
-    #: How often it came back without an outcome since it is a suspect, where that goes with the message: RabbitMQ
-    #: counts anew what is published again.
+    #: Redeliveries since it became a suspect. RabbitMQ's own count restarts when a message is published again.
     returns: int = 0
-    #: When it was handed over, in ms since 1970; None where a stranger did not say.
+    #: When it was enqueued, in ms since 1970; None if another program sent it without a time.
     enqueued: int | None = None
-    #: Not before this time, in ms since 1970.
+    #: The earliest start, in ms since 1970.
     due: int | None = None
     #: Dead with reason `expired` if it has not started by then, in ms since 1970.
     expires: int | None = None
-    #: Since when workers have seen it without knowing its task, in ms since 1970.
+    #: When a worker first received it without knowing its task, in ms since 1970.
     unknown_since: int | None = None
-    #: What the last failure said.
+    #: The error of the last failure.
     error: str | None = None
-    #: For how many seconds the ledger keeps it once it is done or cancelled; 0: not at all.
+    #: Seconds for which the ledger keeps it after it is done or cancelled.
     keep: float = DEFAULT_KEEP
-    #: Its arguments, result and error stay out of the ledger.
+    #: Its arguments, tags, headers, result and error stay out of the ledger.
     is_private: bool = False
 
     @property
@@ -88,7 +82,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         return read_tags(self.headers)
 
     def after_failure(self, error: str) -> Message:
-        """Return it as it comes again after a run that failed: one attempt later, and cleared if it never killed."""
+        """Return the message for the attempt after a failure. It stays a suspect only if it has crashed."""
         return msgspec.structs.replace(
             self,
             attempt=self.attempt + 1,
@@ -100,7 +94,7 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         )
 
     def after_crash(self, error: str) -> Message:
-        """Return it as it comes again after it killed an executor or a worker: no attempt is lost."""
+        """Return the message for the run after a crash, which costs no attempt."""
         return msgspec.structs.replace(
             self, crashes=self.crashes + 1, error=error, due=None, unknown_since=None, is_suspect=True, returns=0
         )
@@ -115,13 +109,13 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
-    """A message in one worker's hands. Only the consumer that received it can settle it."""
+    """A message that a worker holds. Only the consumer that received it can settle it."""
 
     message: Message
-    #: Proof of this hold, made and read by the consumer alone. A later hold of the same job has another one.
+    #: Identifies this delivery to its consumer. A redelivery has another receipt.
     receipt: Any
-    #: How often it came back without an outcome. Where `Capabilities.counts_deaths`, each time a worker died; else
-    #: also when it was handed back. None: it did come back, and nobody counts how often.
+    #: The number of redeliveries; None if there were some, but the broker does not count them. With
+    #: `Capabilities.counts_deaths` each one means that a worker died; otherwise requeues count too.
     returns: int | None = 0
 
 
@@ -136,26 +130,16 @@ def to_datetime(ms: int | None) -> dt.datetime | None:
 
 
 class _Ids:
-    """Makes job ids. The random part is fetched from the system for many at a time.
-
-    Each fetch lets go of the interpreter, and the thread stands behind all others for it. A forked child fetches its
-    own.
-    """
+    """Creates job ids. Random bytes are fetched in batches, because each fetch releases the GIL."""
 
     def __init__(self) -> None:
-        #: The last time that was needed, in ms since 1970, and how ids begin then.
+        #: The time of the last id, in ms since 1970, and the prefix for that time.
         self._beginning = 0, ""
         self._ends: list[str] = []
         os.register_at_fork(after_in_child=self._ends.clear)
 
     def make(self, now: int | None = None) -> str:
-        """Return a new job id: a UUID of version 7, so that ids sort by the time they were made.
-
-        Threads may call this at once.
-
-        Args:
-            now: the time in ms since 1970, from who has just asked for it.
-        """
+        """Return a new UUIDv7, which sorts by its time `now` (ms since 1970). Thread-safe."""
         if now is None:
             now = now_ms()
         made, beginning = self._beginning
@@ -169,9 +153,9 @@ class _Ids:
             return beginning + self._fetch()
 
     def _fetch(self) -> str:
-        """Return what stands behind the time (RFC 9562, 5.7), and keep more of it.
+        """Return the random part of an id (RFC 9562, 5.7), and store a batch of further ones.
 
-        Of its 74 random bits, 24 are common to all that are fetched at a time, and 48 are each one's own.
+        A batch shares 24 of the random bits, and 48 differ for each id.
         """
         digits, *own = os.urandom(6 * (_FETCHED + 1)).hex("-", 6).split("-")
         common = f"{digits[:3]}-8{digits[3:6]}-"
@@ -184,13 +168,9 @@ new_id = _Ids().make
 
 
 def is_its_own(id: str, enqueued: int) -> bool:  # noqa: A002 -- the word of the API
-    """Tell whether an id was made for the very job that was handed over then: no other one has had it before.
+    """Tell whether dibs generated this id for the job enqueued at that time, so that no earlier job had it.
 
-    So it is where the caller gave none. Both times are of one clock, so no other one's matters.
-
-    Args:
-        id: the job's.
-        enqueued: in ms since 1970, perhaps rounded down to the second.
+    `enqueued` is in ms since 1970 and may be rounded down to the second. Both times come from the producer's clock.
     """
     if len(id) != 36 or id[14] != "7" or (made := _made(id[:13])) is None:
         return False

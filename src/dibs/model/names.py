@@ -1,4 +1,4 @@
-"""What names every broker can carry: of queues, tasks and jobs."""
+"""Checks that every broker accepts a queue name, a task name or a job id."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _FULL_NAME_BYTES = 197
 TASK_NAME_BYTES = 200
 #: Longest job id in UTF-8 bytes.
 ID_BYTES = 200
-#: Set aside messages of queue `mail` stand in `mail.dead`, so no queue of the user's may end so.
+#: The dead letters of queue `mail` are in `mail.dead`, so this suffix is reserved.
 DEAD_SUFFIX = ".dead"
 
 
@@ -27,13 +27,13 @@ def check_queue_name(name: str) -> str:
     """
     _check_name(name, "queue", QUEUE_NAME_BYTES)
     if any(sign in name for sign in "*#"):
-        raise BadName(f"Queue name {name!r} contains '*' or '#', which AMQP reads as wildcards. Leave them out.")
+        raise BadName(f"Queue name {name!r} contains '*' or '#', which AMQP reads as wildcards. Remove them.")
     if "" in name.split("."):
-        raise BadName(f"Queue name {name!r} begins or ends with a dot or has two in a row. Leave them out.")
+        raise BadName(f"Queue name {name!r} begins or ends with a dot or has two in a row. Remove the extra dots.")
     if name == "dibs" or name.startswith("dibs.") or name.endswith(DEAD_SUFFIX):
         raise BadName(
             f"Queue name {name!r} is reserved: 'dibs', names that begin with 'dibs.' and names that end with "
-            f"'{DEAD_SUFFIX}' are dibs' own. Choose another one."
+            f"'{DEAD_SUFFIX}' belong to dibs. Choose another name."
         )
     return name
 
@@ -64,10 +64,10 @@ def check_id(job_id: str) -> str:
 
 def _check_name(name: str, what: str, limit: int) -> str:
     if not isinstance(name, str):
-        raise BadName(f"A {what} name is a str, not {type(name).__name__}: {name!r}.")
+        raise BadName(f"A {what} name must be a str, not {type(name).__name__}: {name!r}.")
     size = len(name.encode("utf-8", "surrogatepass"))
     if not name or size > limit:
         raise BadName(f"The {what} name {name[:40]!r} has {size} bytes; it must have 1 to {limit}.")
     if not name.isprintable():
-        raise BadName(f"The {what} name {name!r} contains a control or other unprintable character. Leave it out.")
+        raise BadName(f"The {what} name {name!r} contains a control or other unprintable character. Remove it.")
     return name

@@ -1,4 +1,4 @@
-"""What the query of a broker's URL may say, read without the broker: neither it nor its driver is imported."""
+"""Checks the options in a broker's URL without importing the broker or its driver."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ _OPTIONS: dict[str, set[str]] = {
     "amqp": _RABBITMQ,
     "amqps": _RABBITMQ | {"cacert", "cert", "key"},
 }
-#: Seconds between signs of life. A frozen peer is noticed after three of them at the latest.
+#: Seconds between heartbeats. A frozen peer is noticed after three of them at the latest.
 HEARTBEAT = 15
 #: How RabbitMQ writes the units of an age.
 _UNITS = {"d": "D", "h": "h", "m": "m", "s": "s"}
-#: The least that the ledger may be limited to.
+#: The smallest size limit of the ledger.
 _LEAST_BYTES = 1_000_000
 
 
 class Keeping(msgspec.Struct, frozen=True, kw_only=True):
-    """How long RabbitMQ's ledger keeps what stands in it."""
+    """The retention limits of the ledger on RabbitMQ."""
 
     #: As RabbitMQ writes it: "7D".
     age: str = "7D"
@@ -32,11 +32,7 @@ class Keeping(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check(address: Address) -> None:
-    """Raise if the address has an option that is unknown or makes no sense. Opens nothing.
-
-    Raises:
-        BadURL: says which one.
-    """
+    """Raise `BadURL` if an option is unknown or invalid."""
     if address.scheme == "sqlite":
         check_options(address, _OPTIONS["sqlite"])
     elif address.scheme != "memory":
@@ -49,21 +45,17 @@ def check(address: Address) -> None:
 
 
 def keeping(address: Address) -> Keeping | None:
-    """Return how long the ledger keeps what stands in it; None: there is to be none.
-
-    Raises:
-        BadURL: an option makes no sense.
-    """
+    """Return the ledger's retention limits, or None with `ledger=off`. An invalid option raises `BadURL`."""
     state, age, size = (address.options.get(name) for name in ("ledger", "ledger_age", "ledger_bytes"))
     if state not in {None, "off"}:
-        raise BadURL(f"{address.masked}: ledger={state} is unknown. Write ledger=off, or leave it out to have one.")
+        raise BadURL(f"{address.masked}: ledger={state} is unknown. Write ledger=off, or omit the option.")
     if state == "off":
         return None
     kept = Keeping()
     if age is not None:
         found = re.fullmatch(r"([1-9][0-9]{0,5})([dhms])", age)
         if found is None:
-            raise BadURL(f"{address.masked}: ledger_age={age} can't be read. Write 7d, 12h, 30m or 90s.")
+            raise BadURL(f"{address.masked}: ledger_age={age} is invalid. Write 7d, 12h, 30m or 90s.")
         kept = msgspec.structs.replace(kept, age=found[1] + _UNITS[found[2]])
     if size is not None:
         if not (re.fullmatch(r"[0-9]{1,18}", size) and int(size) >= _LEAST_BYTES):
@@ -80,5 +72,5 @@ def _check_rabbitmq(address: Address) -> None:
     if not (re.fullmatch(r"\d{1,9}", heartbeat) and 1 <= int(heartbeat) <= 3600):
         raise BadURL(f"{address.masked}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600.")
     if ("cert" in address.options) != ("key" in address.options):
-        raise BadURL(f"{address.masked}: cert and key belong together; one of them is missing.")
+        raise BadURL(f"{address.masked}: cert and key must be given together; one of them is missing.")
     keeping(address)

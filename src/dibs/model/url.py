@@ -12,7 +12,7 @@ from dibs.text.escaping import trimmed
 
 _FORMS = "sqlite:///file.db, sqlite:////absolute/file.db, amqp://user:password@host/vhost, amqps://… or memory://"
 
-#: Of RabbitMQ, where the URL names none.
+#: RabbitMQ's default ports.
 PORTS = {"amqp": 5672, "amqps": 5671}
 
 #: The options of a RabbitMQ URL whose values are paths.
@@ -24,7 +24,7 @@ AMBIGUOUS = (
     "password, virtual host and options, write '@' as %40, '/' as %2F and '?' as %3F."
 )
 
-#: A login with a password, in a URL that stands in a text.
+#: A login with a password, in a URL inside a text.
 _LOGIN = r"(://[^\s/:'\"]*):\S*@"
 #: The same for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
 _LOGIN_WITH_BLANKS = r"(?i)(amqps?://[^\s/:'\"\[]*):(?!\*\*\*@|\d{1,5}[/,:\s]| )(?:(?!amqps?://).)*@(?=[\w\[])"
@@ -39,7 +39,7 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
     hosts: tuple[tuple[str, int | None], ...] = ()
     user: str | None = None
     password: str | None = None
-    #: What stands behind the slash after the hosts, without it; None where there is no slash.
+    #: The text after the slash that follows the hosts; None without a slash.
     path: str | None = None
     #: The query.
     options: dict[str, str] = {}
@@ -63,14 +63,14 @@ def parse(url: str) -> Address:
         BadURL: an unknown scheme or a part that can't be read. The text never shows the password.
     """
     if not isinstance(url, str):
-        raise BadURL(f"A broker URL is a str, not {type(url).__name__}. dibs knows {_FORMS}.")
+        raise BadURL(f"A broker URL must be a str, not {type(url).__name__}. Use {_FORMS}.")
     scheme, separator, rest = _clean(url).partition("://")
     scheme = scheme.lower()
     if not separator:
-        raise BadURL(f"A broker URL begins with a scheme, as in {_FORMS}; this one has none.")
+        raise BadURL(f"A broker URL must begin with a scheme, as in {_FORMS}; this one has none.")
     if scheme not in {"sqlite", "amqp", "amqps", "memory"}:
         shown = f"scheme {scheme!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", scheme) else "scheme"
-        raise BadURL(f"Unknown {shown} in the broker URL. dibs knows {_FORMS}.")
+        raise BadURL(f"Unknown {shown} in the broker URL. Use {_FORMS}.")
     if not rest.isprintable():
         raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
     rest, _, query = rest.partition("?")
@@ -81,7 +81,7 @@ def parse(url: str) -> Address:
     # Only a path in an option may contain an '@'. Any other one ends a password that was not encoded.
     has_stray_at = "@" in query and not (at and _is_only_in_paths(options))
     if (scheme in PORTS or (scheme == "sqlite" and place)) and ("@" in path or has_stray_at):
-        raise BadURL(AMBIGUOUS if scheme in PORTS else f"The broker URL names no database file. dibs knows {_FORMS}.")
+        raise BadURL(AMBIGUOUS if scheme in PORTS else f"The broker URL names no database file. Use {_FORMS}.")
     is_host_shown = bool(colon) and "@" not in query
     address = Address(
         scheme=scheme,
@@ -97,7 +97,7 @@ def parse(url: str) -> Address:
             "sqlite:////absolute/file.db (four slashes)."
         )
     if address.path == ":memory:":
-        raise BadURL("An SQLite database in memory can't be a queue. For tests there is memory://.")
+        raise BadURL("An SQLite database in memory can't be a queue. For tests, use memory://.")
     if scheme in {"amqp", "amqps"} and not address.hosts:
         raise BadURL(f"{address.masked} names no host. Write {scheme}://user:password@host/vhost.")
     return address
@@ -107,7 +107,7 @@ def check_options(address: Address, known: set[str]) -> None:
     """Raise if the query has an option that the broker does not know.
 
     Raises:
-        BadURL: names the option and those that there are.
+        BadURL: names the option and the valid ones.
     """
     for name in sorted(address.options.keys() - known):
         listed = ", ".join(sorted(known)) or "none"
@@ -115,7 +115,7 @@ def check_options(address: Address, known: set[str]) -> None:
 
 
 def of_file(path: str) -> str:
-    """Return the URL of an SQLite file. It reads as the path does, but for what can't stand in a URL."""
+    """Return the URL of an SQLite file. Only characters that a URL cannot contain are escaped."""
     url = f"sqlite:///{''.join(map(_quote, path))}"
     return f"{url[:-1]}%20" if url.endswith(" ") else url
 
@@ -164,7 +164,7 @@ def _read_host(text: str, *, is_shown: bool) -> tuple[str, int | None]:
         # Where there is no '@', it may be a user with the password, and the host forgotten.
         shown = f"The host {text!r}" if is_shown else "A host"
         raise BadURL(
-            f"{shown} in the broker URL can't be read. Write host or host:port, the port from 1 to 65535, or "
+            f"{shown} in the broker URL is invalid. Write host or host:port, the port from 1 to 65535, or "
             "[address] for IPv6; before it, user:password@ with '@' as %40, '/' as %2F and '?' as %3F."
         )
     return _unquote(read[1].strip("[]")), port

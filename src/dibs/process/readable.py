@@ -1,7 +1,4 @@
-"""Whether there is something to read: asked so that a process may have any number of files open.
-
-`select.select` can't look at descriptors above 1023, and a web server has many.
-"""
+"""Waits for a readable descriptor. `select.select` fails for descriptors above 1023, which web servers reach."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ class HasDescriptor(Protocol):
 
 
 def is_readable(source: HasDescriptor | int, seconds: float | None) -> bool:
-    """Tell whether something can be read there, within so many seconds; None: wait as long as it takes."""
+    """Tell whether the source becomes readable within this time. None waits without a limit."""
     waiting = select.poll()
     waiting.register(source, select.POLLIN)
     return bool(waiting.poll(None if seconds is None else seconds * 1000))

@@ -1,6 +1,6 @@
-"""Threads for what coroutines ask of a broker: dibs' own, so that nobody else waits for one that does not answer.
+"""Threads for the blocking broker calls of coroutines.
 
-The event loop's own threads are few (six on two processors), and its name lookups and files need them.
+The event loop's own pool is small, and a silent broker must not block the name lookups and file access that use it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: Calls that wait for a broker at the same time; further ones stand in line. A thread is made when none is free.
+#: The most threads. Further calls wait for a free one.
 _MOST = 64
 #: Seconds after which an idle thread ends. The process's exit waits for it.
 _IDLE_TIMEOUT = 0.05

@@ -16,12 +16,12 @@ def trimmed(text: str) -> str:
 
 
 def visible(text: str) -> str:
-    """Return text from a stranger such that a terminal shows it and obeys nothing in it."""
+    """Escape control characters, so that untrusted text cannot control a terminal."""
     return "".join(
         sign if sign.isprintable() or sign in "\n\t" else sign.encode("unicode_escape").decode() for sign in text
     )
 
 
 def amount(number: float) -> str:
-    """Return a number as people write it: no whole one as a power of ten."""
+    """Format a number, with thousands separators and no exponent for an integer."""
     return f"{number:,.0f}" if number == round(number, 0) else f"{number:g}"

@@ -1,5 +1,5 @@
 """Jobs that somebody asked to be cancelled, and that this worker has: what did not begin ends at once, the rest is
-asked to end in its executor. What ignores that is `upkeep.py`'s.
+asked to end in its executor. What ignores that is `watchdog.py`'s.
 """
 
 from __future__ import annotations
@@ -8,34 +8,34 @@ import time
 
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, RetryIn
+from dibs.worker.broker_client import BrokerClient
 from dibs.worker.child import Child
 from dibs.worker.options import TIMEOUT_PATIENCE
 from dibs.worker.slots import Slots
-from dibs.worker.supply import Supply
 
 
-class Cancelling:
+class Canceller:
     """Carries out what the broker says is to be cancelled."""
 
-    def __init__(self, slots: Slots, supply: Supply) -> None:
+    def __init__(self, slots: Slots, client: BrokerClient) -> None:
         self._slots = slots
-        self._supply = supply
+        self._client = client
         #: Receipts of what was to be cancelled when that was last looked at: it is said again and again.
         self._asked: frozenset[object] = frozenset()
 
     def sift(self, deliveries: list[Delivery]) -> list[Delivery]:
         """Cancel what is to be cancelled, and return those that were only just received and are not."""
-        asked = self._supply.cancelled()
+        asked = self._client.cancelled()
         if not asked:
             self._asked = asked
             return deliveries
         for delivery in deliveries:
             if delivery.receipt in asked:
-                self._supply.end(delivery, Cancelled())
+                self._client.end(delivery, Cancelled())
         if asked != self._asked:
             self._asked = asked
             for delivery in self._slots.take_suspects(asked):
-                self._supply.end(delivery, Cancelled())
+                self._client.end(delivery, Cancelled())
             for child in self._slots.children:
                 self._cancel_in(child)
         return [delivery for delivery in deliveries if delivery.receipt not in asked]
@@ -49,9 +49,9 @@ class Cancelling:
         if not child.unstarted.isdisjoint(numbers):
             for delivery in child.recall():
                 if delivery.receipt in self._asked:
-                    self._supply.end(delivery, Cancelled())
+                    self._client.end(delivery, Cancelled())
                 else:
-                    self._supply.release([delivery])
+                    self._client.release([delivery])
         if begun := [number for number in numbers if number in child.running]:
             child.cancel(begun, time.monotonic() + TIMEOUT_PATIENCE)
 

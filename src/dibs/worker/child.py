@@ -15,7 +15,20 @@ from contextlib import suppress
 
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
-from dibs.worker.frames import WAKING, Began, Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, append, pack
+from dibs.worker.frames import (
+    WAKING,
+    Cancel,
+    Frame,
+    FrameReader,
+    Keep,
+    Lost,
+    Setup,
+    Start,
+    Stop,
+    TimerStarted,
+    append,
+    pack,
+)
 from dibs.worker.memory import resident_bytes
 from dibs.worker.orphans import find_group
 from dibs.worker.window import Window
@@ -31,7 +44,10 @@ _WAKE_INTERVAL = 1.0
 
 
 class Child:
-    """One executor process. Never blocks: what the socket does not take waits in an outbox."""
+    """One executor process. Other modules read its fields, but change them only through its methods.
+
+    Sending never blocks: frames that the socket does not accept wait in an outbox.
+    """
 
     def __init__(self, setup: Setup) -> None:
         self._socket, theirs = socket.socketpair()
@@ -53,7 +69,7 @@ class Child:
             raise
         finally:
             theirs.close()
-        self._inbox = Inbox()
+        self._inbox = FrameReader()
         self._outbox = bytearray()
         #: The supervisor waits until the socket takes more.
         self.is_clogged = False
@@ -92,7 +108,7 @@ class Child:
         self.finished = 0
         self._unseen = 0
         #: Its runs that have a time limit, each with the time at which it must have ended or been told of.
-        self.limited: dict[int, tuple[float, Began]] = {}
+        self.limited: dict[int, tuple[float, TimerStarted]] = {}
         #: Those of them that ignore that their time is over.
         self.overdue: set[int] = set()
         #: What becomes of what it runs, where the supervisor itself killed it.
@@ -110,15 +126,57 @@ class Child:
         return self._socket.fileno()
 
     @property
-    def has_outbox(self) -> bool:
-        """Whether something waits for the socket to take it."""
-        return bool(self._outbox)
-
-    @property
     def room(self) -> int:
         """How many more jobs it may have."""
         most = self.window.size if self._body_bytes < _AHEAD_BYTES else self._slots
         return max(0, most - len(self.running))
+
+    def mark_ready(self) -> None:
+        """Record that it has imported the app and run its start hooks."""
+        self.is_ready = True
+
+    def mark_refused(self) -> None:
+        """Record that it could not import the app."""
+        self.is_refused = True
+
+    def set_quarantine(self, *, is_on: bool) -> None:
+        """Reserve it for suspects, or end the reservation."""
+        self.is_quarantine = is_on
+
+    def wear_out(self, cause: str) -> None:
+        """Ask for a replacement. It keeps working until the replacement is ready."""
+        if not self.worn_by and not self.is_retired:
+            self.worn_by = cause
+            log.info("executor will be replaced pid=%d cause=%s", self.pid, cause)
+
+    def retire(self) -> None:
+        """Accept no more jobs."""
+        self.is_retired = True
+
+    def start_timer(self, began: TimerStarted, deadline: float) -> None:
+        """Record the time by which a run with a time limit must have ended or been reported as overdue."""
+        if began.number in self.running:
+            self.limited[began.number] = deadline, began
+
+    def mark_overdue(self, number: int) -> None:
+        """Record that a run ignores its time limit, and accept no more jobs."""
+        self.overdue.add(number)
+        self.retire()
+
+    def kill_with(self, verdicts: dict[int, Outcome]) -> None:
+        """Kill it, with these outcomes for the runs that are at fault."""
+        self.verdicts = verdicts
+        self.kill()
+
+    def take_all(self) -> dict[int, Delivery]:
+        """Remove and return the jobs of a dead executor."""
+        held, self.running = self.running, {}
+        return held
+
+    def update_clogged(self) -> bool:
+        """Set `is_clogged` after a flush, and tell whether it changed."""
+        was_clogged, self.is_clogged = self.is_clogged, bool(self._outbox)
+        return was_clogged != self.is_clogged
 
     def post(self, *frames: Frame) -> None:
         """Put frames into the outbox; `flush` sends them."""

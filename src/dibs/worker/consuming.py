@@ -22,18 +22,18 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
     chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
     if unknown := sorted(set(chosen) - set(names)):
         raise UnknownQueue(
-            f"The app knows no queue {unknown[0]!r}; it knows: {', '.join(names) or 'none'}. "
+            f"The app has no queue {unknown[0]!r}; it has: {', '.join(names) or 'none'}. "
             f"Declare it in the app with app.queue({unknown[0]!r})."
         )
     if not names:
         raise UnknownQueue(
             f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
-            "that define its tasks in the one that the worker is given."
+            "that define its tasks in the module of the app."
         )
     broker = connect(ready.url, namespace=ready.namespace, may_declare=ready.may_declare)
     if not broker.capabilities.is_shared:
         raise BadURL(
-            f"{broker.location} can't be reached from other processes, so a worker would wait for ever. "
+            f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
             "Use app.drain() in the process itself, or a broker that is shared, such as sqlite:///dibs.db."
         )
     broker.declare(ready.queues)

@@ -17,13 +17,13 @@ import msgspec
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, RetryIn, Run
 from dibs.worker.child import Death
-from dibs.worker.frames import Began
+from dibs.worker.frames import TimerStarted
 
 #: After so many crashes a job is set aside.
 CRASH_LIMIT = 3
 
 
-class Returns(NamedTuple):
+class RedeliveryLimits(NamedTuple):
     """From how many returns without an outcome on a job is taken for what."""
 
     #: It is marked as a suspect.
@@ -33,10 +33,10 @@ class Returns(NamedTuple):
 
 
 #: Where the broker counts deaths of workers alone.
-OF_DEATHS = Returns(2, 1)
+OF_DEATHS = RedeliveryLimits(2, 1)
 #: Where up to two returns of an unmarked job may be requeues. RabbitMQ also counts a delivery that was in flight when
 #: its subscription ended, so one return of a marked job proves nothing.
-OF_ANY_CAUSE = Returns(4, 2)
+OF_ANY_CAUSE = RedeliveryLimits(4, 2)
 
 #: Seconds that a suspect waits, at least and at most. A busy server takes as long as the first to confirm that it has
 #: it: one that kills this worker before that would be there twice.
@@ -50,7 +50,7 @@ def judge_death(delivery: Delivery, death: Death, run: Run) -> Outcome:
     return _crashed(delivery, f"The executor died while it ran this job: {death}.", 0.0, run)
 
 
-def judge_return(delivery: Delivery, limits: Returns) -> Outcome | None:
+def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None:
     """Return what is to become of a job that came back without an outcome, before it is run; None: run it.
 
     Args:
@@ -61,9 +61,7 @@ def judge_return(delivery: Delivery, limits: Returns) -> Outcome | None:
     if returns == 0:
         return None
     if message.is_suspect and (returns is None or returns >= limits.crash):
-        return _crashed(
-            delivery, "The worker died while this job ran alone; nobody lived to see the cause.", _apart()
-        )
+        return _crashed(delivery, "The worker died while this job ran alone; the cause is unknown.", _apart())
     if returns is None or message.is_suspect:
         return None  # on a classic queue most that come back were only handed back, and nobody counts
     if returns >= limits.suspect:
@@ -79,7 +77,7 @@ def put_off(delivery: Delivery) -> Outcome:
     return RetryIn(_apart(), msgspec.structs.replace(delivery.message, due=None))
 
 
-def judge_overtime(delivery: Delivery, began: Began, run: Run) -> Outcome:
+def judge_overtime(delivery: Delivery, began: TimerStarted, run: Run) -> Outcome:
     """Return what is to become of a job whose executor was killed because it ignored its time limit."""
     error = (
         f"The job ran longer than its time limit of {began.timeout:g} s and did not end when it was asked to, so its "

@@ -14,12 +14,12 @@ from dibs.execution.run import Call
 from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
 from dibs.worker.alarms import Alarms
-from dibs.worker.frames import Began, Ready, Refused, Setup, Start
+from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
 from dibs.worker.greenlets import find_gevent, has_green_threads
 from dibs.worker.importing import absolute_url
 from dibs.worker.isolation import Isolation
 from dibs.worker.joblog import listen
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 from dibs.worker.notes import Teller
 from dibs.worker.watch import FunctionWatch, Interrupter
 
@@ -32,7 +32,7 @@ _GREEN_THREADS = (
 class Executor:
     """What the ways to serve (`serving.py`, `looping.py`) have in common."""
 
-    def __init__(self, line: Line, app: Dibs, setup: Setup, isolation: Isolation) -> None:
+    def __init__(self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation) -> None:
         self.line = line
         self.slots = setup.slots
         self.isolation = isolation
@@ -61,12 +61,12 @@ class Executor:
         try:
             await self.lifespan.start()
         except BaseException:  # noqa: BLE001 -- whatever a hook raises, the supervisor must hear of it
-            self.line.send(Refused(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
+            self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
         if has_green_threads():
             self.gevent = find_gevent()
             if self.gevent is None and self.slots > 1 and not self.needs_loop:
-                self.line.send(Refused(_GREEN_THREADS))
+                self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
         self.line.send(
@@ -113,11 +113,11 @@ class Executor:
         """Tell the supervisor that a limited run begins: this process may be unable to say so when it is over."""
         match call.judge_overtime():
             case RetryIn(delay=delay):
-                self.line.send(Began(number, timeout, delay, "failed"))
+                self.line.send(TimerStarted(number, timeout, delay, "failed"))
             case Dead(reason=reason):
-                self.line.send(Began(number, timeout, None, reason))
+                self.line.send(TimerStarted(number, timeout, None, reason))
             case other:
-                raise TypeError(f"A run that took too long can't be {other}.")
+                raise TypeError(f"Unexpected outcome of an exceeded time limit: {other}.")
 
 
 def end_with(error: BaseException | None) -> NoReturn:

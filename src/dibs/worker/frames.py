@@ -77,7 +77,7 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     on_dead: list[DeathHandler] = []
 
 
-class Refused(msgspec.Struct, frozen=True, tag=5, array_like=True):
+class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
     """From an executor: the app can't be imported, or a start hook failed."""
 
     #: One line, or a traceback.
@@ -91,7 +91,7 @@ class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True):
     outcome: Outcome
 
 
-class Began(msgspec.Struct, frozen=True, tag=7, array_like=True):
+class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True):
     """From an executor: a run with a time limit begins. What is to follow should it have to be killed for it."""
 
     number: int
@@ -141,11 +141,24 @@ class Warned(msgspec.Struct, frozen=True, tag=13, array_like=True):
 
 
 Frame = (
-    Setup | Start | Keep | Stop | Ready | Refused | Finished | Began | Overdue | Worn | Lost | Cancel | Said | Warned
+    Setup
+    | Start
+    | Keep
+    | Stop
+    | Ready
+    | StartFailed
+    | Finished
+    | TimerStarted
+    | Overdue
+    | Worn
+    | Lost
+    | Cancel
+    | Said
+    | Warned
 )
 
 
-class Inbox:
+class FrameReader:
     """Turns the bytes of a socket back into frames."""
 
     def __init__(self) -> None:

@@ -15,10 +15,10 @@ from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
 from dibs.model.message import now_ms
-from dibs.worker.ending import Ending
+from dibs.worker.broker_client import BrokerClient
 from dibs.worker.frames import Ready
-from dibs.worker.showing import Showing
-from dibs.worker.supply import Supply
+from dibs.worker.shutdown import Shutdown
+from dibs.worker.snapshots import SnapshotPublisher
 
 #: Seconds after which a loop that does not turn counts as stuck. A broker may keep one waiting for some.
 STUCK_AFTER = 15.0
@@ -31,20 +31,20 @@ _PATIENCE = 3.0
 class Health:
     """Written by the supervisor's thread, which waits for nobody here; read by the threads that serve."""
 
-    def __init__(self, supply: Supply, showing: Showing, ending: Ending) -> None:
-        self._supply = supply
-        self._showing = showing
-        self._ending = ending
+    def __init__(self, client: BrokerClient, snapshots: SnapshotPublisher, shutdown: Shutdown) -> None:
+        self._client = client
+        self._snapshots = snapshots
+        self._shutdown = shutdown
         self._turned = time.monotonic()
-        self._depths: Depths | None = None
         self._ages = QueueAges(now_ms())
+        self._depths: QueueCounts | None = None
         #: An executor has imported the app and accepts jobs.
         self.has_executor = False
 
     def know(self, ready: Ready) -> None:
         """Learn what the app is that is connected now, and have its outcomes counted."""
-        self._depths = Depths(ready, self._supply.queues)
-        self._supply.tally = Tally(ready.tasks)
+        self._depths = QueueCounts(ready, self._client.queues)
+        self._client.tally = Tally(ready.tasks)
 
     def turn(self) -> None:
         """Note that the supervisor's loop turns."""
@@ -63,7 +63,7 @@ class Health:
     @property
     def is_ready(self) -> bool:
         """Whether it takes jobs: it has an executor, its broker answers, and it has not been told to end."""
-        if not self.is_well or self._depths is None or not self._supply.is_consuming or self._ending.is_begun:
+        if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
         return self.has_executor and bool(self._depths.ask())
 
@@ -78,9 +78,9 @@ class Health:
                 [Sample({}, int(is_ready))],
             )
         ]
-        if (snapshot := self._showing.last) is not None:
+        if (snapshot := self._snapshots.last) is not None:
             families += of_workers([snapshot], is_own=True)
-        if (tally := self._supply.tally) is not None:
+        if (tally := self._client.tally) is not None:
             families += tally.families()
         if self._depths is not None:
             # RabbitMQ counts no consumer of a busy worker that has given up its own: this one is there all the same.
@@ -95,7 +95,7 @@ class Health:
             self._depths.close()
 
 
-class Depths:
+class QueueCounts:
     """What the broker counts in a worker's queues, over a connection of its own: the worker's has work to do."""
 
     def __init__(self, ready: Ready, queues: tuple[str, ...]) -> None:

@@ -14,7 +14,7 @@ from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
 from dibs.execution.loading import load_app
 from dibs.worker.frames import Setup
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 
 #: The thread that imports. A coroutine enqueues on another one.
 _MAIN_THREAD = threading.get_ident()
@@ -23,7 +23,7 @@ _ENQUEUES = (
 )
 
 
-def import_app(setup: Setup, line: Line) -> Dibs:
+def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
     """Import the app and bind it to one broker, whatever directory or environment its jobs set later."""
     url = setup.url and absolute_url(Dibs(setup.url))  # the import may change the directory
     if setup.path:

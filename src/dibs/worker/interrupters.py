@@ -13,7 +13,7 @@ from dibs.outcome import JobCancelled
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import WAKING
 from dibs.worker.greenlets import find_gevent
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 from dibs.worker.watch import FunctionWatch
 
 
@@ -22,7 +22,7 @@ class MainThreadInterrupter:
 
     wears_out = False
 
-    def __init__(self, line: Line, alarms: Alarms) -> None:
+    def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self.alarms = alarms
         self.watches: dict[int, FunctionWatch] = {}
         self._line = line
@@ -80,7 +80,7 @@ class ThreadInterrupter:
         self.alarms = alarms
         self.watches: dict[int, FunctionWatch] = {}
 
-    def listen(self, line: Line) -> None:
+    def listen(self, line: SupervisorLine) -> None:
         """Heed what the supervisor says while all threads run functions and none of them reads: it sends a signal."""
         line.on_cancel = lambda: cancel(self.watches, line.cancelled)
         signal.signal(WAKING, lambda number, frame: line.look())  # noqa: ARG005

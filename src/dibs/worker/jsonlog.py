@@ -29,7 +29,7 @@ def log_as_json() -> None:
 
 
 def _log_fault(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    logging.getLogger("dibs.worker").critical("ended by a fault", exc_info=(kind, error, trace))
+    logging.getLogger("dibs.worker").critical("worker ended with an unexpected error", exc_info=(kind, error, trace))
 
 
 class JsonFormatter(logging.Formatter):

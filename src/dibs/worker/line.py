@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable
 
 from dibs.text.logformat import one_line
-from dibs.worker.frames import Cancel, Frame, Inbox, Keep, Lost, Setup, Start, Stop, Warned, pack
+from dibs.worker.frames import Cancel, Frame, FrameReader, Keep, Lost, Setup, Start, Stop, Warned, pack
 
 #: Bytes asked of the socket at a time.
 _READ_BYTES = 64 * 1024
@@ -28,10 +28,10 @@ _DESCRIPTORS = 16
 _CLOSE_ON_EXEC = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
 
 
-class Line:
-    """Receives and sends for one owner at a time.
+class SupervisorLine:
+    """Exchanges frames with the supervisor, for one reader at a time.
 
-    When the supervisor is gone, the executor ends where it stands: its jobs are given to others already.
+    If the supervisor is gone, the executor exits at once, because other workers already have its jobs.
     """
 
     def __init__(self, descriptor: int, permits: int) -> None:
@@ -42,7 +42,7 @@ class Line:
         #: Held by whoever waits for frames.
         self.reading = threading.Lock()
         self._sending = threading.Lock()
-        self._inbox = Inbox()
+        self._inbox = FrameReader()
         self._starts: deque[Start] = deque()
         #: Reads permits, one at a time.
         self.permits = permits

@@ -17,7 +17,7 @@ from dibs.worker.frames import Finished, Overdue, Start
 from dibs.worker.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.options import TIMEOUT_PATIENCE
-from dibs.worker.watch import Interrupter, Watch
+from dibs.worker.watch import ExecutorWatch, Interrupter
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
 
@@ -183,7 +183,7 @@ class _Loop:
                 watch.cancel()
 
 
-class _CoroutineWatch(Watch):
+class _CoroutineWatch(ExecutorWatch):
     """Surrounds the run of a coroutine function: cancels it when its time is over or its job is cancelled."""
 
     def __init__(self, executor: Executor, number: int, call: Call) -> None:

@@ -16,10 +16,10 @@ from dibs.errors import DibsError
 from dibs.model.url import mask
 from dibs.outcome import clip_error
 from dibs.worker.executor import Executor
-from dibs.worker.frames import Refused
+from dibs.worker.frames import StartFailed
 from dibs.worker.importing import import_app
 from dibs.worker.isolation import Isolation
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 from dibs.worker.serving import serve
 from dibs.worker.streams import flush_each_line
 
@@ -35,7 +35,7 @@ def main(descriptor: int, permits: int) -> None:
     # unlike SIG_IGN, is not inherited by programs that a task starts, and here not by its forked children either.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
     os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
-    line = Line(descriptor, permits)
+    line = SupervisorLine(descriptor, permits)
     executor = _load(line)
     if executor.needs_loop:
         from dibs.worker.looping import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB where nothing is async
@@ -51,7 +51,7 @@ def _die_with_parent() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def _load(line: Line) -> Executor:
+def _load(line: SupervisorLine) -> Executor:
     setup = line.set_up()
     try:
         isolation = Isolation(setup.slots, line.warn)
@@ -60,9 +60,9 @@ def _load(line: Line) -> Executor:
             task.signature.resolve()
         return Executor(line, app, setup, isolation)
     except DibsError as error:
-        line.send(Refused(str(error)))
+        line.send(StartFailed(str(error)))
     except BaseException:  # noqa: BLE001 -- whatever the app's module raises, the supervisor must hear of it
-        line.send(Refused(clip_error(mask(traceback.format_exc()))))
+        line.send(StartFailed(clip_error(mask(traceback.format_exc()))))
     sys.exit(1)
 
 

@@ -17,7 +17,7 @@ from dibs.outcome import LOG_LINES
 from dibs.text.logformat import one_line
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Said
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 
 #: Seconds between two times at which runs are told of.
 _INTERVAL = 0.25
@@ -76,7 +76,7 @@ class Notes:
 class Teller:
     """Tells the supervisor what all runs of an executor say, on the alarms' thread. Shared by threads."""
 
-    def __init__(self, line: Line, alarms: Alarms) -> None:
+    def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self._line = line
         self._alarms = alarms
         self._speaking: set[Notes] = set()

@@ -72,7 +72,7 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
         if self.max_memory is not None and self.max_memory < 1:
             raise BadOption(f"--max-memory {self.max_memory}: must be 1 MB or more.")
         if self.max_memory is not None and not Path("/proc/self/statm").exists():
-            raise BadOption("--max-memory: this system does not tell how much memory a process uses (no /proc).")
+            raise BadOption("--max-memory: this system does not report how much memory a process uses (no /proc).")
 
     @property
     def executors(self) -> int:

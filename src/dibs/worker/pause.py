@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 
+from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 
-#: Seconds of the first pause and of the longest.
-_FIRST, _LONGEST = 0.5, 10.0
+_BACKOFF = Backoff(first=0.5, limit=10.0, jitter=False)
 
 
-class Pause:
+class RetryPause:
     """Doubles with each failure in a row; a success resets it."""
 
     def __init__(self) -> None:
@@ -18,17 +18,19 @@ class Pause:
         self.seconds = 0.0
         #: When it began, in ms since 1970.
         self.began = 0
+        self._failures = 0
         self._end: float | None = None
 
     def begin(self) -> None:
         """Begin a pause, twice as long as the last one."""
-        self.seconds = min(_LONGEST, max(_FIRST, self.seconds * 2))
+        self._failures += 1
+        self.seconds = _BACKOFF.delay_after(self._failures)
         self.began = now_ms()
         self._end = time.monotonic() + self.seconds
 
     def reset(self) -> None:
         """End the pause: all is well again."""
-        self._end, self.seconds = None, 0.0
+        self._end, self.seconds, self._failures = None, 0.0, 0
 
     @property
     def is_on(self) -> bool:

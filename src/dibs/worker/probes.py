@@ -44,7 +44,7 @@ def serving(address: str, health: Health) -> Iterator[None]:
         server = _Server(host, port, health)
     except OSError as error:
         raise BadOption(
-            f"--metrics {address}: {error.strerror or error}. Choose another address, or end what listens there."
+            f"--metrics {address}: {error.strerror or error}. Choose another address, or stop the program on it."
         ) from error
     thread = threading.Thread(target=server.serve, name="dibs-metrics", daemon=True)
     thread.start()
@@ -143,7 +143,7 @@ class _Handler(BaseHTTPRequestHandler):
             case "/readyz":
                 self._tell(is_so=health.is_ready, yes="ready", no="not connected, or ending")
             case _:
-                self._answer(404, "There are /metrics, /healthz and /readyz.\n")
+                self._answer(404, "Not found. The paths are /metrics, /healthz and /readyz.\n")
 
     do_HEAD = do_GET  # noqa: N815 -- the base's own word
 

@@ -15,7 +15,7 @@ import threading
 import time
 
 from dibs.worker.frames import Start
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 
 #: Seconds below which a job is short: what eight threads could do meanwhile is less than what changing over costs.
 _SHORT = 0.0002
@@ -34,14 +34,14 @@ _LULL = 0.005
 class Relay:
     """Hands out the jobs of a line to threads."""
 
-    def __init__(self, line: Line) -> None:
+    def __init__(self, line: SupervisorLine) -> None:
         self.line = line
         #: Held by the one who takes a job. He may keep it while he runs it.
         self.baton = threading.Lock()
         #: Held by the one who waits for the baton; the others wait for this.
         self._watching = threading.Lock()
         #: Who kept the baton last.
-        self.keeper: Runner | None = None
+        self.keeper: SlotThread | None = None
         #: Who has the baton waits for jobs. He passes it on before he runs the next one.
         self.is_idle = False
         #: How far the next job is trusted to be short; 0: the baton is passed on before it.
@@ -81,7 +81,7 @@ class Relay:
         self._pause = min(2 * self._pause, _LONGEST_PAUSE)
 
 
-class Runner:
+class SlotThread:
     """One thread's part in it."""
 
     def __init__(self, relay: Relay) -> None:

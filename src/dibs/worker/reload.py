@@ -22,7 +22,7 @@ _INTERVAL = 0.5
 def run_reloading(options: WorkerOptions) -> None:
     """Run workers one after the other until one is told to stop; an error in the app waits for the next change."""
     while True:
-        watch = Watch(Path.cwd())
+        watch = FileWatcher(Path.cwd())
         supervisor = Supervisor(options, has_changed=watch.has_changed)
         try:
             supervisor.run()
@@ -34,7 +34,7 @@ def run_reloading(options: WorkerOptions) -> None:
             return
 
 
-class Watch:
+class FileWatcher:
     """Sees whether a `.py` file below a folder was changed, added or removed."""
 
     def __init__(self, folder: Path) -> None:

@@ -12,7 +12,7 @@ from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Start
 from dibs.worker.greenlets import suspend_others
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter
-from dibs.worker.relay import Relay, Runner
+from dibs.worker.relay import Relay, SlotThread
 
 #: The event of a readable descriptor in gevent's loop.
 _GEVENT_READ = 1
@@ -84,7 +84,7 @@ def _serve_on_threads(executor: Executor) -> None:
 
     def work() -> None:
         try:
-            runner = Runner(relay)
+            runner = SlotThread(relay)
             while (start := runner.take()) is not None:
                 line.send(Finished(start.number, executor.run(start, interrupter)))
         except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, Released
 from dibs.worker.child import Child, Death
-from dibs.worker.crashes import KEPT_FREE, OF_ANY_CAUSE, OF_DEATHS, judge_death, judge_return, put_off
+from dibs.worker.crashes import KEPT_FREE, OF_DEATHS, judge_death, judge_return, put_off
 
 Ended = tuple[Delivery, Outcome]
 
@@ -27,6 +27,8 @@ class Slots:
         self.children: list[Child] = []
         #: What the returns of a delivery make of it.
         self.returns = OF_DEATHS
+        #: See `Capabilities`.
+        self.has_atomic_settle = True
         self._suspects: deque[Delivery] = deque()
         #: Until this time an executor is kept free for marked suspects that were put off.
         self._kept_until = 0.0
@@ -89,9 +91,9 @@ class Slots:
             else:
                 child = children[0] if len(children) == 1 else min(children, key=_crowding)
                 child.start(next(self._numbers), delivery)
-        # RabbitMQ confirms only later that it has what goes back. A suspect that is started at once may end this
-        # worker before that, and the others would be taken for guilty, too: so it waits as they do, and comes alone.
-        is_crowd = self.returns is OF_ANY_CAUSE and len(marked) + len(ended) > 1
+        # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
+        # would be blamed too. So it is requeued with them, and arrives alone.
+        is_crowd = not self.has_atomic_settle and len(marked) + len(ended) > 1
         for delivery in marked:  # last: one takes a whole executor
             if is_crowd or not self._start_alone(delivery):
                 ended.append((delivery, put_off(delivery)))
@@ -107,7 +109,7 @@ class Slots:
         if not empty:
             return False
         child = max(empty, key=lambda child: child.is_quarantine)
-        child.is_quarantine = True
+        child.set_quarantine(is_on=True)
         child.start(next(self._numbers), delivery)
         return True
 
@@ -125,7 +127,7 @@ class Slots:
         cancelled is over in any case.
         """
         self.children.remove(child)
-        held, child.running = child.running, {}
+        held = child.take_all()
         if child.verdicts is not None:  # killed for some of them: the others are innocent
             return [(delivery, child.verdicts.get(number, Released())) for number, delivery in held.items()]
         cancelled = {number: delivery for number, delivery in held.items() if number in child.cancelled}
@@ -155,7 +157,7 @@ class Slots:
         held = self.running
         self._suspects.clear()
         for child in self.children:
-            child.running.clear()
+            child.take_all()
         return held
 
     @property
@@ -182,7 +184,7 @@ class Slots:
         """Start suspects, each alone: in executors that are kept for them, or in empty ones, which then are."""
         for child in [child for child in self.children if child.is_quarantine and not child.running]:
             if not self._suspects and time.monotonic() >= self._kept_until:
-                child.is_quarantine = False
+                child.set_quarantine(is_on=False)
             elif not self._suspects:
                 continue
             elif child.is_ready:
@@ -191,7 +193,7 @@ class Slots:
             empty = next((child for child in self.children if _is_open(child) and not child.running), None)
             if empty is None:
                 return
-            empty.is_quarantine = True
+            empty.set_quarantine(is_on=True)
             empty.start(next(self._numbers), self._suspects.popleft())
 
     def retire(self) -> list[Child]:
@@ -209,7 +211,7 @@ class Slots:
             chosen += sorted(busy, key=lambda child: len(child.running))[: self._surplus]
         chosen = chosen[: max(0, surplus)]
         for child in chosen:
-            child.is_retired = True
+            child.retire()
         self._surplus = max(0, self._surplus - len(chosen))
         return chosen
 

@@ -20,20 +20,20 @@ import msgspec
 from dibs.errors import AppNotFound, DibsError
 from dibs.outcome import Done, Outcome, Released
 from dibs.worker.activity import Activity
-from dibs.worker.cancelling import Cancelling, final
+from dibs.worker.broker_client import BrokerClient
+from dibs.worker.cancelling import Canceller, final
 from dibs.worker.child import Child, Death
-from dibs.worker.ending import STOP_PATIENCE, Ending, end_executors
-from dibs.worker.frames import Began, Finished, Frame, Overdue, Ready, Refused, Said, Setup, Warned, Worn
-from dibs.worker.noting import Noting
+from dibs.worker.frames import Finished, Frame, Overdue, Ready, Said, Setup, StartFailed, TimerStarted, Warned, Worn
+from dibs.worker.note_collector import NoteCollector
 from dibs.worker.options import WorkerOptions
 from dibs.worker.orphans import reap_orphans
-from dibs.worker.pause import Pause
+from dibs.worker.pause import RetryPause
 from dibs.worker.report import ids
-from dibs.worker.showing import Showing
+from dibs.worker.shutdown import STOP_PATIENCE, Shutdown, end_executors
 from dibs.worker.signals import Signals, Stopped
 from dibs.worker.slots import Slots
-from dibs.worker.supply import Supply
-from dibs.worker.upkeep import Upkeep
+from dibs.worker.snapshots import SnapshotPublisher
+from dibs.worker.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from dibs.worker.health import Health
@@ -67,24 +67,24 @@ class Supervisor:
         self._report_ready = on_ready
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
-        self._supply = Supply(self._selector)
-        self._upkeep = Upkeep(options)
-        self._cancelling = Cancelling(self._slots, self._supply)
-        self._noting = Noting(self._supply)
-        self._showing = Showing(options, self._slots, self._supply, self._noting)
+        self._client = BrokerClient(self._selector)
+        self._watchdog = Watchdog(options)
+        self._canceller = Canceller(self._slots, self._client)
+        self._collector = NoteCollector(self._client)
+        self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
         #: Executors that are about to end by themselves, with the time at which they are killed should they not.
         self._leaving: dict[Child, float] = {}
         #: Receipts of what the executors were told to be lost.
         self._lost: frozenset[object] = frozenset()
         #: While executors die with nothing to do: the others go on.
-        self._spawn_pause = Pause()
+        self._spawn_pause = RetryPause()
         self._failed_starts = 0
         #: What new executors connect to. The first executor fixes the location of an SQLite file.
         self._url = options.url
         self._activity = Activity() if options.is_verbose else None
         self._warnings: set[Warned] = set()
         self._signals = Signals()
-        self._ending = Ending(self._signals, options.grace)
+        self._shutdown = Shutdown(self._signals, options.grace)
         self._failure: Exception | None = None
         self._quiet_since = time.monotonic()
         #: Who asks it is told through this; None: nobody may.
@@ -93,7 +93,7 @@ class Supervisor:
         if options.metrics:
             from dibs.worker import health, probes  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
 
-            self._health = health.Health(self._supply, self._showing, self._ending)
+            self._health = health.Health(self._client, self._snapshots, self._shutdown)
             self._serving = probes.serving(options.metrics, self._health)
 
     def run(self) -> None:
@@ -110,24 +110,24 @@ class Supervisor:
             self._selector.register(signals, selectors.EVENT_READ, None)
             try:
                 self._replace()
-                while not self._ending.is_there(is_idle=self._slots.is_idle and not self._supply.has_outcomes):
+                while not self._shutdown.is_there(is_idle=self._slots.is_idle and not self._client.has_outcomes):
                     self._turn()
             finally:
-                self._shut_down()
+                self._clean_up()
         if self._failure is not None:
             raise self._failure
 
     @property
     def is_to_restart(self) -> bool:
         """Whether it ended so that it starts anew."""
-        return self._ending.is_to_restart
+        return self._shutdown.is_to_restart
 
     # A turn
 
     def _turn(self) -> None:
         has_signal = False
         news = self._selector.select(self._patience())
-        if len(news) == 1 and news[0][0].data is self._supply and self._slots.is_idle:
+        if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
             self._hand_out()  # an idle worker was woken for one: all else can wait for so long
         for key, events in news:
             if key.data is None:
@@ -136,26 +136,26 @@ class Supervisor:
                 self._on_child(key.data, events)
         if has_signal:  # last: it closes the sockets of the dead, whom this turn's news may name
             self._signals.clear()
-            self._showing.is_stale = True
+            self._snapshots.is_stale = True
             self._resize()
             self._reap()
-        self._upkeep.look(self._slots.children, time.monotonic())
+        self._watchdog.look(self._slots.children, time.monotonic())
         self._replace()
-        self._noting.tell()
-        self._supply.record()
+        self._collector.tell()
+        self._client.record()
         self._hand_out()
         self._look_at_the_clock()
-        self._supply.record()  # what was just taken back: nothing may wake the next turn for long
-        if self._supply.failure is not None:
-            self._fail(self._supply.failure)
+        self._client.record()  # what was just taken back: nothing may wake the next turn for long
+        if self._client.failure is not None:
+            self._fail(self._client.failure)
 
     def _patience(self) -> float | None:
         """Return how long this turn may wait for news."""
         now = time.monotonic()
         children = self._slots.children
-        waits = [self._supply.timeout(), self._spawn_pause.left, self._ending.left]
-        waits += [self._upkeep.patience(children, now), self._cancelling.patience(now)]
-        waits += [self._noting.patience(now), self._showing.patience(now)]
+        waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
+        waits += [self._watchdog.patience(children, now), self._canceller.patience(now)]
+        waits += [self._collector.patience(now), self._snapshots.patience(now)]
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
@@ -164,7 +164,7 @@ class Supervisor:
             waits.append(self._activity.timeout(now))
         if self._leaving:
             waits.append(min(self._leaving.values()) - now)
-        if self._options.is_burst and self._supply.is_connected:
+        if self._options.is_burst and self._client.is_connected:
             waits.append(_BURST_SILENCE)
         if self._has_changed is not None:
             waits.append(0.5)
@@ -176,7 +176,7 @@ class Supervisor:
         if events & selectors.EVENT_WRITE:
             self._flush(child)
         if events & selectors.EVENT_READ:
-            self._showing.is_stale = True
+            self._snapshots.is_stale = True
             self._read(child)
             if child.is_silent:
                 # It ends, and SIGCHLD follows; or its task closed descriptors that were not its own.
@@ -191,28 +191,28 @@ class Supervisor:
                 else:
                     self._on_frame(child, frame)
         except msgspec.DecodeError as error:
-            log.error("executor killed: what it said can't be read pid=%d error=%s", child.pid, error)
+            log.error("executor killed: invalid message pid=%d error=%s", child.pid, error)
             child.kill()
         if child.advance():
-            self._upkeep.note_end(child)
+            self._watchdog.note_end(child)
             if child.started >= self._spawn_pause.began:  # that older ones go on proves nothing
                 self._spawn_pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
-            case Began():
-                self._upkeep.begin(child, frame)
+            case TimerStarted():
+                self._watchdog.begin(child, frame)
             case Said(number=number, note=note):
-                self._noting.hear(child, number, note)
+                self._collector.hear(child, number, note)
             case Overdue(number=number):
                 self._on_overdue(child, number)
             case Worn():
-                self._upkeep.note_wear(child, "a thread was interrupted")
+                child.wear_out("a thread was interrupted")
             case Warned():
                 self._on_warned(frame)
             case Ready():
                 self._on_ready(child, frame)
-            case Refused(error=error):
+            case StartFailed(error=error):
                 self._on_refused(child, error)
             case _:
                 raise TypeError(f"An executor sent a {type(frame).__name__}.")
@@ -221,8 +221,8 @@ class Supervisor:
         if number in child.cancelled:
             outcome = final(outcome)
         delivery = self._slots.finish(child, number)
-        self._supply.end(delivery, outcome)
-        self._noting.end(number)
+        self._client.end(delivery, outcome)
+        self._collector.end(number)
         if self._activity is not None and isinstance(outcome, Done):
             self._activity.add(delivery.message, outcome, time.monotonic())
 
@@ -233,8 +233,8 @@ class Supervisor:
 
     def _on_ready(self, child: Child, ready: Ready) -> None:
         self._failed_starts = 0
-        child.is_ready = True  # whatever comes of it, its start hooks have run, so that its stop hooks must
-        if not self._supply.is_connected and self._failure is None:
+        child.mark_ready()  # even if connecting fails, its stop hooks must run
+        if not self._client.is_connected and self._failure is None:
             try:
                 self._connect(ready)
             except Stopped:
@@ -242,41 +242,41 @@ class Supervisor:
             except DibsError as error:
                 self._fail(error)
                 return
-        if descriptors := self._supply.descriptors:
+        if descriptors := self._client.descriptors:
             child.keep_open(descriptors)
         self._slots.start_suspects()
 
     def _on_refused(self, child: Child, error: str) -> None:
-        child.is_refused = True
-        if not self._supply.is_connected:
+        child.mark_refused()
+        if not self._client.is_connected:
             self._fail(AppNotFound(error))
         elif self._slots.has_executor:
-            log.error("an executor could not be replaced; the others go on\n%s", error)
+            log.error("an executor could not be replaced; the others continue\n%s", error)
         else:
             log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
 
     def _on_overdue(self, child: Child, number: int) -> None:
         """Give an executor in which a run ignores its time limit nothing more; others end there in peace."""
         if number in child.limited:
-            child.overdue.add(number)
-            child.is_retired = True
+            child.mark_overdue(number)
             self._recall(child)
 
     def _connect(self, ready: Ready) -> None:
         options = self._options
         with self._signals.interrupting():
-            self._supply.connect(ready, options)
+            self._client.connect(ready, options)
         if ready.url.startswith("sqlite:"):
             self._url = ready.url
-        self._slots.returns = self._supply.returns
+        self._slots.returns = self._client.returns
+        self._slots.has_atomic_settle = self._client.has_atomic_settle
         if self._health is not None:
             self._health.has_executor = True
             self._health.know(ready)
         log.info(
             "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
             f"{socket.gethostname()}:{os.getpid()}",
-            self._supply.location,
-            ",".join(self._supply.queues),
+            self._client.location,
+            ",".join(self._client.queues),
             self._slots.total,
             len(ready.tasks),
         )
@@ -285,16 +285,16 @@ class Supervisor:
 
     def _hand_out(self) -> None:
         """Receive for the free slots and start what came."""
-        deliveries = self._cancelling.sift(self._supply.receive(0 if self._ending.is_begun else self._slots.free))
+        deliveries = self._canceller.sift(self._client.receive(0 if self._shutdown.is_begun else self._slots.free))
         if ended := self._slots.assign(deliveries):
             for delivery, outcome in ended:
-                self._supply.end(delivery, outcome)
-            self._supply.record()  # before anything that was assigned is started: it may end this worker
+                self._client.end(delivery, outcome)
+            self._client.record()  # before anything that was assigned is started: it may end this worker
         if deliveries:
-            self._showing.is_stale = True
+            self._snapshots.is_stale = True
         if deliveries or not self._slots.is_idle:
             self._quiet_since = time.monotonic()
-        known, self._lost = self._lost, self._supply.lost()
+        known, self._lost = self._lost, self._client.lost()
         for child in self._slots.children:
             if self._lost != known:
                 child.tell_lost(self._lost)
@@ -302,14 +302,14 @@ class Supervisor:
 
     def _recall(self, child: Child) -> None:
         """Take back what an executor has not started, for others to do."""
-        self._supply.release(child.recall())
+        self._client.release(child.recall())
 
     # Executors
 
     def _replace(self) -> None:
         """Start executors for those that are gone or worn, and for suspects; end those that are too many."""
         self._slots.start_suspects()
-        if self._ending.is_begun:
+        if self._shutdown.is_begun:
             return
         while not self._spawn_pause.is_on and self._slots.lacks_executors:
             self._spawn()
@@ -335,20 +335,19 @@ class Supervisor:
                 Setup(options.app, self._url, options.slots, options.logs_json, options.path, options.imports)
             )
         except OSError as error:
-            if not self._supply.is_connected:
+            if not self._client.is_connected:
                 raise
             self._note_failed_start()
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
             return
-        child.is_quarantine = self._slots.lacks_quarantine
+        child.set_quarantine(is_on=self._slots.lacks_quarantine)
         self._slots.children.append(child)
         self._selector.register(child, selectors.EVENT_READ, child)
 
     def _flush(self, child: Child) -> None:
         child.flush()
-        if child.has_outbox == child.is_clogged or child not in self._selector.get_map():
+        if not child.update_clogged() or child not in self._selector.get_map():
             return
-        child.is_clogged = child.has_outbox
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if child.is_clogged else 0)
         self._selector.modify(child, events, child)
 
@@ -368,22 +367,22 @@ class Supervisor:
         child.close()
         held = list(child.running.values())
         for number in child.running:
-            self._noting.end(number)
+            self._collector.end(number)
         runs = [child.run_of(number) for number in child.running]
         ended = self._slots.bury(child, death)
         judged = {delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released)}
         for delivery, run in zip(held, runs, strict=True):
             if delivery.receipt not in judged:
-                self._supply.interrupt(delivery, run)
+                self._client.interrupt(delivery, run)
         for delivery, outcome in ended:
-            self._supply.end(delivery, outcome)
-        if self._ending.is_begun:
-            self._supply.release(self._slots.release_suspects())
+            self._client.end(delivery, outcome)
+        if self._shutdown.is_begun:
+            self._client.release(self._slots.release_suspects())
         if child.is_retired and not held:
             return
         if not child.is_refused:
             log.warning("executor died pid=%d cause=%s jobs=%s", child.pid, death, ids(held))
-        if not child.is_ready and not self._supply.is_connected:
+        if not child.is_ready and not self._client.is_connected:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure
             self._note_failed_start()
@@ -391,7 +390,7 @@ class Supervisor:
     def _note_failed_start(self) -> None:
         """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
         self._spawn_pause.begin()
-        if self._ending.is_begun or any(child.is_ready for child in self._slots.children):
+        if self._shutdown.is_begun or any(child.is_ready for child in self._slots.children):
             return
         self._failed_starts += 1
         if self._failed_starts >= _MOST_FAILED_STARTS:
@@ -409,46 +408,46 @@ class Supervisor:
         for child in self._slots.children:
             if child.window.is_stale(len(child.running), now):
                 self._recall(child)
-            self._upkeep.condemn(child, now)
-        self._cancelling.wake(now)
+            self._watchdog.condemn(child, now)
+        self._canceller.wake(now)
         if self._activity is not None:
             self._activity.tick(now)
         for child, deadline in self._leaving.items():
             if now >= deadline:
                 child.kill()
                 self._leaving[child] = now + STOP_PATIENCE
-        was_ending = self._ending.is_begun
+        was_ending = self._shutdown.is_begun
         self._look_for_the_end(now)
-        if self._ending.is_begun and not was_ending:
-            self._showing.hurry()
-        self._showing.look(now, is_ending=self._ending.is_begun)
+        if self._shutdown.is_begun and not was_ending:
+            self._snapshots.hurry()
+        self._snapshots.look(now, is_ending=self._shutdown.is_begun)
 
     def _look_for_the_end(self, now: float) -> None:
-        if self._ending.heed_signals():
+        if self._shutdown.heed_signals():
             log.info("stopping; running jobs have %.0f s to finish jobs=%d", self._options.grace, self._slots.held)
             self._hand_back_unstarted()
-        if self._ending.is_begun:
+        if self._shutdown.is_begun:
             return
         if self._has_changed is not None and self._has_changed():
-            log.info("a file changed; starting anew when running jobs have finished jobs=%d", self._slots.held)
-            self._ending.begin(grace=None, is_to_restart=True)
+            log.info("a file changed; restarting when running jobs have finished jobs=%d", self._slots.held)
+            self._shutdown.begin(grace=None, is_to_restart=True)
             self._hand_back_unstarted()
         elif self._options.is_burst and now - self._quiet_since >= _BURST_SILENCE:
             self._quiet_since = now
-            if self._supply.is_drained():
-                self._ending.begin(grace=None)
+            if self._client.is_drained():
+                self._shutdown.begin(grace=None)
 
     def _hand_back_unstarted(self) -> None:
         """Give to others what no executor has started (P5)."""
         for child in self._slots.children:
             self._recall(child)
-        self._supply.release(self._slots.release_suspects())
+        self._client.release(self._slots.release_suspects())
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error
-        self._ending.begin(grace=0.0, is_to_restart=True)  # as the change of a file may mend it
+        self._shutdown.begin(grace=0.0, is_to_restart=True)  # as the change of a file may mend it
 
-    def _shut_down(self) -> None:
+    def _clean_up(self) -> None:
         """Kill what still runs, hand its jobs back at no cost, and let the idle executors end in order."""
         busy = [child for child in self._slots.children if child.running]
         for child in busy:
@@ -457,18 +456,18 @@ class Supervisor:
             self._read(child)  # what it said before that counts
             self._recall(child)
             for number, delivery in child.running.items():
-                self._supply.interrupt(delivery, child.run_of(number))
+                self._client.interrupt(delivery, child.run_of(number))
         if self._activity is not None:
             self._activity.flush()
         held = self._slots.clear()
         if held:
-            log.warning("handed back unfinished jobs=%s", ids(held))
-        self._supply.release(held)
+            log.warning("requeued unfinished jobs=%s", ids(held))
+        self._client.release(held)
         try:
-            self._supply.close(self._ending.patience)
+            self._client.close(self._shutdown.patience)
         finally:
             end_executors([child for child in self._slots.children if child not in busy])
-            self._supply.disconnect()
+            self._client.disconnect()
             self._selector.close()
             for child in self._slots.children:
                 child.close()

@@ -21,7 +21,7 @@ from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.alarms import Alarms
 from dibs.worker.frames import Overdue, Said, Worn
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
 from dibs.worker.notes import Notes, Teller
 from dibs.worker.options import TIMEOUT_PATIENCE
 
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 _AWAITS = "a job waits for another without a timeout; if all slots do, nothing goes on task=%s queue=%s awaited=%s"
 
 
-class Watch:
+class ExecutorWatch:
     """Surrounds a run of any kind."""
 
-    def __init__(self, line: Line, teller: Teller, number: int, message: Message) -> None:
+    def __init__(self, line: SupervisorLine, teller: Teller, number: int, message: Message) -> None:
         self._line = line
         self._teller = teller
         self._number = number
@@ -113,7 +113,7 @@ class Watch:
         yield
 
 
-class FunctionWatch(Watch):
+class FunctionWatch(ExecutorWatch):
     """Surrounds a run of a plain function, on the thread that it is made on."""
 
     #: The greenlet that runs the function, if the slots are greenlets.
@@ -121,14 +121,14 @@ class FunctionWatch(Watch):
 
     def __init__(
         self,
-        line: Line,
+        line: SupervisorLine,
         teller: Teller,
         number: int,
         message: Message,
         interrupter: Interrupter,
         timeout: float | None = None,
     ) -> None:
-        Watch.__init__(self, line, teller, number, message)  # `super()` is slow before Python 3.12
+        ExecutorWatch.__init__(self, line, teller, number, message)  # `super()` is slow before Python 3.12
         self._interrupter = interrupter
         self._timeout = timeout
         #: Which thread the function runs on.

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dibs.worker.ending import Ending
+from dibs.worker.shutdown import Shutdown
 from dibs.worker.signals import Signals
 
 
@@ -18,11 +18,11 @@ def signals() -> Iterator[Signals]:
 
 
 def test_it_lasts_until_something_ends_it(signals: Signals) -> None:
-    assert not Ending(signals, 25.0).is_there(is_idle=True)
+    assert not Shutdown(signals, 25.0).is_there(is_idle=True)
 
 
 def test_a_signal_lets_running_jobs_finish(signals: Signals) -> None:
-    ending = Ending(signals, 25.0)
+    ending = Shutdown(signals, 25.0)
     signals.stops = 1
 
     assert ending.heed_signals()
@@ -33,7 +33,7 @@ def test_a_signal_lets_running_jobs_finish(signals: Signals) -> None:
 
 
 def test_the_grace_has_an_end(signals: Signals) -> None:
-    ending = Ending(signals, 0.0)
+    ending = Shutdown(signals, 0.0)
     signals.stops = 1
 
     ending.heed_signals()
@@ -42,7 +42,7 @@ def test_the_grace_has_an_end(signals: Signals) -> None:
 
 
 def test_a_signal_that_comes_while_it_shuts_down_restarts_nothing(signals: Signals) -> None:
-    ending = Ending(signals, 25.0)
+    ending = Shutdown(signals, 25.0)
     ending.begin(grace=None, is_to_restart=True)
     assert ending.is_to_restart
 
@@ -52,7 +52,7 @@ def test_a_signal_that_comes_while_it_shuts_down_restarts_nothing(signals: Signa
 
 
 def test_outcomes_are_tried_to_record_until_the_grace_is_over_or_a_second_signal_comes(signals: Signals) -> None:
-    ending = Ending(signals, 25.0)
+    ending = Shutdown(signals, 25.0)
     signals.stops = 1
     ending.heed_signals()
     assert 24.0 < ending.patience() <= 25.0
@@ -63,7 +63,7 @@ def test_outcomes_are_tried_to_record_until_the_grace_is_over_or_a_second_signal
 
 
 def test_the_last_outcomes_of_a_burst_have_the_grace_from_when_they_are_waited_for(signals: Signals) -> None:
-    ending = Ending(signals, 25.0)
+    ending = Shutdown(signals, 25.0)
     ending.begin(grace=None)
 
     assert 24.0 < ending.patience() <= 25.0
@@ -73,7 +73,7 @@ def test_the_last_outcomes_of_a_burst_have_the_grace_from_when_they_are_waited_f
 
 
 def test_a_second_signal_waits_for_nothing(signals: Signals) -> None:
-    ending = Ending(signals, math.inf)
+    ending = Shutdown(signals, math.inf)
     signals.stops = 1
     ending.heed_signals()
     assert not ending.is_there(is_idle=False)
@@ -84,7 +84,7 @@ def test_a_second_signal_waits_for_nothing(signals: Signals) -> None:
 
 
 def test_a_signal_while_a_file_change_is_waited_out_gets_its_grace_and_restarts_nothing(signals: Signals) -> None:
-    ending = Ending(signals, 25.0)
+    ending = Shutdown(signals, 25.0)
     ending.begin(grace=None, is_to_restart=True)
 
     signals.stops = 1

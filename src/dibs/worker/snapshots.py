@@ -1,4 +1,4 @@
-"""What a worker shows of itself: about once a second while something changes, and nothing while it is idle."""
+"""Publishes a worker's status about once a second while it changes, and never while the worker is idle."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 from dibs.version import VERSION
+from dibs.worker.broker_client import BrokerClient
 from dibs.worker.child import Child
 from dibs.worker.memory import resident_bytes
-from dibs.worker.noting import Noting
+from dibs.worker.note_collector import NoteCollector
 from dibs.worker.options import WorkerOptions
 from dibs.worker.slots import Slots
-from dibs.worker.supply import Supply
 
-#: Seconds between two snapshots, and between a change and the next one at the least: behind a job that has ended
-#: comes the next one, and the slot was not free.
+#: Seconds between two snapshots, and between a change and its snapshot. Without the second delay, a slot would look
+#: free between two jobs.
 _INTERVAL, _SETTLED = 1.0, 0.05
 #: Most jobs of an executor that are shown one by one.
 _MOST_RUNNING = 100
@@ -26,14 +26,14 @@ _MOST_RUNNING = 100
 _KINDS: dict[str, type[Outcome]] = {"done": Done, "retry": RetryIn, "dead": Dead, "cancelled": Cancelled}
 
 
-class Showing:
-    """Makes the snapshots."""
+class SnapshotPublisher:
+    """Builds the snapshots and decides when one is due."""
 
-    def __init__(self, options: WorkerOptions, slots: Slots, supply: Supply, noting: Noting) -> None:
+    def __init__(self, options: WorkerOptions, slots: Slots, client: BrokerClient, collector: NoteCollector) -> None:
         self._options = options
         self._slots = slots
-        self._supply = supply
-        self._noting = noting
+        self._client = client
+        self._collector = collector
         self._started = now_ms()
         self._host = socket.gethostname()
         self._shown = -math.inf
@@ -45,23 +45,23 @@ class Showing:
         self.is_stale = True
 
     def hurry(self) -> None:
-        """Have the next one made at once."""
+        """Make the next snapshot due at once."""
         self.is_stale, self._due = True, -math.inf
 
     def patience(self, now: float) -> float | None:
-        """Return in how many seconds one is due; None: nothing is foreseen."""
-        if not self.is_stale or not self._supply.is_connected:
+        """Return the seconds until a snapshot is due, or None if nothing has changed."""
+        if not self.is_stale or not self._client.is_connected:
             return None
         if self._due is None:
             self._due = max(self._shown + _INTERVAL, now + _SETTLED)
         return max(0.0, self._due - now)
 
     def look(self, now: float, *, is_ending: bool) -> None:
-        """Show how the worker is, if that is due."""
+        """Publish a snapshot if one is due."""
         if self.patience(now) == 0.0:
             self.is_stale, self._shown, self._due = False, now, None
             self.last = self._snapshot(is_ending=is_ending)
-            self._supply.show(self.last)
+            self._client.show(self.last)
 
     def _snapshot(self, *, is_ending: bool) -> Snapshot:
         return Snapshot(
@@ -72,11 +72,11 @@ class Showing:
             app=self._options.app,
             started=self._started,
             at=now_ms(),
-            queues=list(self._supply.queues),
-            tasks=list(self._supply.tasks),
+            queues=list(self._client.queues),
+            tasks=list(self._client.tasks),
             slots=self._slots.total,
             executors=[self._executor(child) for child in self._slots.children],
-            ended={kind: count for kind, outcome in _KINDS.items() if (count := self._supply.ended[outcome])},
+            ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
             memory_bytes=resident_bytes(os.getpid()),
             is_ending=is_ending,
         )
@@ -96,7 +96,7 @@ class Showing:
                     queue=delivery.message.queue,
                     attempt=delivery.message.attempt,
                     since=child.since[number],
-                    progress=self._noting.progress.get(number),
+                    progress=self._collector.progress.get(number),
                 )
                 for number, delivery in shown
             ],

@@ -1,4 +1,4 @@
-"""Whether a worker is coming to its end, and when it is there."""
+"""A worker's graceful shutdown."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ log = logging.getLogger("dibs.worker")
 STOP_PATIENCE = 5.0
 
 
-class Ending:
+class Shutdown:
     """Begins with a signal, the end of a burst or a changed file; a second signal ends the waiting for jobs."""
 
     def __init__(self, signals: Signals, grace: float) -> None:
@@ -27,13 +27,13 @@ class Ending:
         self._is_to_restart = False
 
     def begin(self, *, grace: float | None, is_to_restart: bool = False) -> None:
-        """Take nothing new on; running jobs have so many seconds to finish, None: as long as they take."""
+        """Stop taking jobs. Running jobs have `grace` seconds to finish; None means no limit."""
         self.is_begun = True
         self._is_to_restart = is_to_restart
         self._deadline = None if grace is None else time.monotonic() + grace
 
     def heed_signals(self) -> bool:
-        """Begin if a signal asks for it; tell whether it did so now."""
+        """Begin if a signal has arrived, and tell whether this call began the shutdown."""
         if self._is_asked or not self._signals.stops:
             return False
         self._is_asked = True
@@ -42,18 +42,18 @@ class Ending:
 
     @property
     def is_to_restart(self) -> bool:
-        """Whether the worker is to start anew afterwards: no signal has come, however late."""
+        """Whether the worker restarts afterwards. A stop signal prevents that."""
         return self._is_to_restart and not self._signals.stops
 
     @property
     def left(self) -> float | None:
-        """Seconds until the grace is over; None: it has no end."""
+        """The remaining seconds of the grace period; None if it has no limit."""
         return None if self._deadline is None else self._deadline - time.monotonic()
 
     def patience(self) -> float:
-        """Return for how many more seconds the last outcomes may be tried to record; none once it was asked again.
+        """Return the remaining seconds for storing outcomes; 0 after a second signal.
 
-        An end without a signal has its grace from the first time that this is asked.
+        Without a signal, the grace period starts at the first call.
         """
         if self._signals.stops > 1:
             return 0.0
@@ -62,7 +62,7 @@ class Ending:
         return max(0.0, self._deadline - time.monotonic())
 
     def is_there(self, *, is_idle: bool) -> bool:
-        """Tell whether the worker is to end now: all is done, the grace is over, or it was asked once more."""
+        """Tell whether the worker must exit: it is idle, the grace period is over, or a second signal came."""
         if not self.is_begun:
             return False
         return is_idle or self._signals.stops > 1 or (self.left is not None and self.left <= 0)

@@ -15,13 +15,13 @@ from dibs.ledger.life import Note, Progress
 from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
 from dibs.worker.alarms import Alarms
+from dibs.worker.broker_client import BrokerClient
 from dibs.worker.child import Child
 from dibs.worker.frames import Frame, Said
-from dibs.worker.line import Line
+from dibs.worker.line import SupervisorLine
+from dibs.worker.note_collector import NoteCollector
 from dibs.worker.notes import Teller
-from dibs.worker.noting import Noting
-from dibs.worker.supply import Supply
-from dibs.worker.watch import Watch
+from dibs.worker.watch import ExecutorWatch
 from tests.waiting import until
 
 
@@ -44,11 +44,11 @@ def line() -> FakeLine:
     return FakeLine()
 
 
-def surround(line: FakeLine, *, number: int = 1, teller: Teller | None = None) -> tuple[Watch, CurrentJob]:
+def surround(line: FakeLine, *, number: int = 1, teller: Teller | None = None) -> tuple[ExecutorWatch, CurrentJob]:
     """Return what surrounds a run, and what its task sees."""
     message = Message(body=b"", queue="q", id="1")
-    teller = teller or Teller(cast("Line", line), Alarms())
-    watch = Watch(cast("Line", line), teller, number, message)
+    teller = teller or Teller(cast("SupervisorLine", line), Alarms())
+    watch = ExecutorWatch(cast("SupervisorLine", line), teller, number, message)
     return watch, CurrentJob(message, watch)
 
 
@@ -79,7 +79,7 @@ def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
 
 
 def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLine) -> None:
-    teller = Teller(cast("Line", line), Alarms())
+    teller = Teller(cast("SupervisorLine", line), Alarms())
     made = [surround(line, number=number, teller=teller) for number in range(4)]
 
     def speak(job: CurrentJob) -> None:
@@ -121,7 +121,7 @@ def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) ->
 
 
 def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLine) -> None:
-    teller = Teller(cast("Line", line), Alarms())
+    teller = Teller(cast("SupervisorLine", line), Alarms())
     watch, job = surround(line, teller=teller)
 
     with teller.opening:  # as another thread may hold it at that moment
@@ -160,7 +160,7 @@ def test_progress_that_is_none_is_refused(line: FakeLine, done: float, total: fl
     assert line.sent == []
 
 
-class FakeSupply:
+class FakeClient:
     """A broker's side that remembers what it was told."""
 
     def __init__(self) -> None:
@@ -178,72 +178,72 @@ class FakeChild:
         }
 
 
-def make(*names: str) -> tuple[Noting, FakeSupply, Child]:
-    supply = FakeSupply()
-    return Noting(cast("Supply", supply)), supply, cast("Child", FakeChild(*names))
+def make(*names: str) -> tuple[NoteCollector, FakeClient, Child]:
+    client = FakeClient()
+    return NoteCollector(cast("BrokerClient", client)), client, cast("Child", FakeChild(*names))
 
 
 def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due(monkeypatch) -> None:
     now = time.monotonic()
     monkeypatch.setattr(time, "monotonic", lambda: now)
-    noting, supply, child = make("a", "b")
+    collector, client, child = make("a", "b")
 
-    noting.hear(child, 0, Note(Progress(1), None))
-    noting.hear(child, 1, Note(None, ["line"]))
-    noting.hear(child, 0, Note(Progress(2), ["other"]))
-    noting.tell()
-    noting.hear(child, 0, Note(Progress(3), None))
-    noting.tell()
+    collector.hear(child, 0, Note(Progress(1), None))
+    collector.hear(child, 1, Note(None, ["line"]))
+    collector.hear(child, 0, Note(Progress(2), ["other"]))
+    collector.tell()
+    collector.hear(child, 0, Note(Progress(3), None))
+    collector.tell()
 
-    assert supply.told == [{"a": Note(Progress(2), ["other"]), "b": Note(None, ["line"])}]
-    patience = noting.patience(time.monotonic())
+    assert client.told == [{"a": Note(Progress(2), ["other"]), "b": Note(None, ["line"])}]
+    patience = collector.patience(time.monotonic())
     assert patience is not None
     assert patience > 0
 
 
 def test_words_of_one_run_are_put_together() -> None:
-    noting, supply, child = make("a")
+    collector, client, child = make("a")
 
-    noting.hear(child, 0, Note(Progress(1), None))
-    noting.hear(child, 0, Note(None, ["line"]))
-    noting.tell()
+    collector.hear(child, 0, Note(Progress(1), None))
+    collector.hear(child, 0, Note(None, ["line"]))
+    collector.tell()
 
-    assert supply.told == [{"a": Note(Progress(1), ["line"])}]
-    assert noting.patience(time.monotonic()) is None
-    assert noting.progress == {0: Progress(1)}
+    assert client.told == [{"a": Note(Progress(1), ["line"])}]
+    assert collector.patience(time.monotonic()) is None
+    assert collector.progress == {0: Progress(1)}
 
 
 def test_the_last_word_of_a_run_that_ends_is_told_at_once() -> None:
-    noting, supply, child = make("a")
-    noting.hear(child, 0, Note(Progress(1), None))
-    noting.tell()
+    collector, client, child = make("a")
+    collector.hear(child, 0, Note(Progress(1), None))
+    collector.tell()
 
-    noting.hear(child, 0, Note(Progress(2), ["line"]))
-    noting.end(0)
-    noting.tell()
+    collector.hear(child, 0, Note(Progress(2), ["line"]))
+    collector.end(0)
+    collector.tell()
 
-    assert supply.told[1:] == [{"a": Note(Progress(2), None)}]  # the log comes with the outcome
-    assert noting.progress == {}
-    assert noting.patience(time.monotonic()) is None
+    assert client.told[1:] == [{"a": Note(Progress(2), None)}]  # the log comes with the outcome
+    assert collector.progress == {}
+    assert collector.patience(time.monotonic()) is None
 
 
 def test_of_many_short_runs_that_speak_the_ledger_is_told_now_and_then() -> None:
-    noting, supply, child = make(*map(str, range(100)))
+    collector, client, child = make(*map(str, range(100)))
 
     for number in range(100):
-        noting.hear(child, number, Note(Progress(1), None))
-        noting.end(number)
-        noting.tell()
+        collector.hear(child, number, Note(Progress(1), None))
+        collector.end(number)
+        collector.tell()
 
-    assert len(supply.told) < 10
-    assert noting.progress == {}
+    assert len(client.told) < 10
+    assert collector.progress == {}
 
 
 def test_what_comes_late_is_left_out() -> None:
-    noting, supply, child = make()
+    collector, client, child = make()
 
-    noting.hear(child, 5, Note(Progress(1), None))
-    noting.tell()
+    collector.hear(child, 5, Note(Progress(1), None))
+    collector.tell()
 
-    assert supply.told == []
-    assert noting.progress == {}
+    assert client.told == []
+    assert collector.progress == {}

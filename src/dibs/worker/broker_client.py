@@ -1,4 +1,4 @@
-"""A worker's side of the broker: what comes in, what goes back, and waiting while it refuses."""
+"""The supervisor's use of the broker: receives jobs, stores outcomes, and backs off while the broker fails."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from dibs.worker.consuming import consume
 from dibs.worker.crashes import OF_ANY_CAUSE, OF_DEATHS
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
-from dibs.worker.pause import Pause
+from dibs.worker.pause import RetryPause
 from dibs.worker.report import ids, report
 
 if TYPE_CHECKING:
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds between two lines of the log about what is only for looking at.
+#: Seconds between two warnings about progress or status that could not be stored.
 _COMPLAINT_INTERVAL = 60.0
-#: Seconds between looks whether the end is still to be waited with.
+#: Seconds between checks of the remaining grace period.
 _PATIENCE_INTERVAL = 0.25
 
 
-class Supply:
+class BrokerClient:
     """The one owner of a worker's consumer."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
@@ -43,26 +43,27 @@ class Supply:
         self._broker: Broker | None = None
         self._consumer: Consumer | None = None
         self._drain_check: DrainCheck | None = None
-        #: Whether the selector tells of news of it.
+        #: Whether the consumer is registered with the selector.
         self._is_heard = False
         self._outcomes: list[tuple[Delivery, Outcome]] = []
         self._interrupted: list[tuple[Delivery, Note]] = []
-        #: How many jobs ended so, by the kind of the outcome. A retry without a run is none.
+        #: The number of outcomes of each kind. A requeue without a run does not count.
         self.ended: Counter[type[Outcome]] = Counter()
-        #: Counts what was recorded; None: nobody asks.
+        #: Counts the stored outcomes if metrics are served.
         self.tally: Tally | None = None
         self._complaint_due = 0.0
         self._on_dead: Sequence[DeathHandler] = ()
         #: While the broker refuses: nothing is received, and outcomes are kept.
-        self.pause = Pause()
-        #: Those that are consumed, as soon as the app has said which there are.
+        self.pause = RetryPause()
+        #: The consumed queues, known after `connect`.
         self.queues: tuple[str, ...] = ()
         #: The names of the app's tasks.
         self.tasks: tuple[str, ...] = ()
-        #: What no waiting mends.
+        #: An error that retrying cannot fix.
         self.failure: StoreGone | None = None
-        #: What the returns of a delivery make of it, here.
+        #: The numbers of redeliveries that indicate a crash on this broker.
         self.returns = OF_DEATHS
+        self.has_atomic_settle = True
 
     def connect(self, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises what `consume` raises."""
@@ -71,13 +72,14 @@ class Supply:
         self._on_dead = ready.on_dead
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
+        self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
 
     @property
     def is_connected(self) -> bool:
-        """Whether the app has said where its queues are."""
+        """Whether `connect` has succeeded."""
         return self._consumer is not None
 
     @property
@@ -92,22 +94,22 @@ class Supply:
 
     @property
     def descriptors(self) -> list[int]:
-        """What each executor is to keep open."""
+        """The descriptors that each executor must keep open."""
         return list(self._consumer.keep_open()) if self._consumer is not None else []
 
     @property
     def has_outcomes(self) -> bool:
-        """Whether something is still to be recorded."""
+        """Whether outcomes wait to be stored."""
         return bool(self._outcomes)
 
     def timeout(self) -> float | None:
-        """Seconds until `receive` should be called though there is no news; None: never."""
+        """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:
             return self.pause.left
         return self._consumer.timeout()
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
-        """Note what came of a run, to be recorded soon."""
+        """Log an outcome and keep it for `record`, with the jobs of `on_dead` for a death."""
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, delivery.message, self._on_dead)
         self._outcomes.append((delivery, outcome))
@@ -123,11 +125,11 @@ class Supply:
         self._interrupted.append((delivery, Note(interrupted=run)))
 
     def release(self, deliveries: Iterable[Delivery]) -> None:
-        """Note that these go back, at no cost."""
+        """Requeue deliveries at the next `record`. This costs no attempt."""
         self._outcomes += [(delivery, Released()) for delivery in deliveries]
 
     def record(self) -> None:
-        """Settle what has ended; what the broker refuses now is tried again, and nothing is received before."""
+        """Store the outcomes. If the broker fails, keep them and receive nothing until the retry."""
         if self._consumer is None or not (self._outcomes or self._interrupted) or self.pause.is_on:
             return
         outcomes, self._outcomes = self._outcomes, []
@@ -140,7 +142,7 @@ class Supply:
             if outcomes:
                 self._consumer.settle(outcomes)
         except ReceiptLost as error:
-            log.warning("jobs ended that were no longer this worker's; they run again jobs=%s", ids(error.deliveries))
+            log.warning("jobs ended after the broker took them back; they run again jobs=%s", ids(error.deliveries))
             if self.tally is not None:
                 lost = [delivery.receipt for delivery in error.deliveries]
                 self.tally.count(ended for ended in outcomes if ended[0].receipt not in lost)
@@ -153,7 +155,7 @@ class Supply:
                 self.tally.count(outcomes)
 
     def receive(self, limit: int) -> list[Delivery]:
-        """Return deliveries for so many free slots."""
+        """Return at most `limit` deliveries."""
         if self._consumer is None or self.pause.is_on:
             return []
         if not self._is_heard:
@@ -165,34 +167,34 @@ class Supply:
             return []
 
     def lost(self) -> frozenset[object]:
-        """Return the receipts of what the broker has taken back of what is held here."""
+        """Return the receipts of the held deliveries that the broker has taken back."""
         if self._consumer is None:
             return frozenset()
         return frozenset(delivery.receipt for delivery in self._consumer.lost())
 
     def cancelled(self) -> frozenset[object]:
-        """Return the receipts of what is held here and is to be cancelled."""
+        """Return the receipts of the held deliveries that must be cancelled."""
         if self._consumer is None or not (asked := self._consumer.cancelled()):
             return frozenset()
         return frozenset(delivery.receipt for delivery in asked)
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Have the ledger show what running jobs say. What it does not take is let go of: nothing hangs on it."""
+        """Store the progress and logs of running jobs. If the broker fails, they are dropped."""
         if self._consumer is None or self.pause.is_on:
             return
         try:
             self._consumer.note(notes)
         except BrokerError as error:
-            self._complain("what running jobs say of themselves could not be stored: %s", error)
+            self._complain("progress and logs of running jobs could not be stored: %s", error)
 
     def show(self, snapshot: Snapshot) -> None:
-        """Have others see how this worker is, if that can be."""
+        """Publish this worker's status, if the broker is available."""
         if self._consumer is None or self.pause.is_on:
             return
         try:
             self._consumer.show(snapshot)
         except BrokerError as error:
-            self._complain("how this worker is could not be shown: %s", error)
+            self._complain("worker status could not be published: %s", error)
 
     def _complain(self, text: str, error: BrokerError) -> None:
         now = time.monotonic()
@@ -214,7 +216,7 @@ class Supply:
         return self._consumer is None or not is_readable(self._consumer, 0.0)
 
     def close(self, patience: Callable[[], float]) -> None:
-        """Record what is left, trying on while `patience` says that seconds are left, and let go of the queues."""
+        """Store the remaining outcomes, retrying while `patience` returns seconds, and close the consumer."""
         if self._consumer is None:
             return
         self.pause.reset()
@@ -225,7 +227,7 @@ class Supply:
         self._consumer.close(patience)
 
     def disconnect(self) -> None:
-        """Let go of the broker."""
+        """Close the broker."""
         if self._broker is not None:
             self._broker.close()
 

@@ -1,4 +1,4 @@
-"""What running jobs say of themselves, on its way from the executors to the ledger: twice a second at the most."""
+"""Batches the progress and logs of running jobs for the ledger, at most twice a second."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ import time
 
 from dibs.ledger.life import Note, Progress
 from dibs.model.message import Delivery
+from dibs.worker.broker_client import BrokerClient
 from dibs.worker.child import Child
-from dibs.worker.supply import Supply
 
-#: Seconds between two times that the ledger is told of running jobs; the same for those that end.
+#: Seconds between two writes for running jobs, and likewise for jobs that have ended.
 _INTERVAL = 1.0
 
 
-class Noting:
-    """Collects the last word of each run. Numbers of runs are a worker's own, so executors need not be told apart."""
+class NoteCollector:
+    """Keeps the latest note of each run. Run numbers are unique across a worker's executors."""
 
-    def __init__(self, supply: Supply) -> None:
-        self._supply = supply
+    def __init__(self, client: BrokerClient) -> None:
+        self._client = client
         self._news: dict[int, tuple[Delivery, Note]] = {}
-        #: Last words of runs that have ended and are not recorded yet.
+        #: The final notes of runs that have ended and are not recorded yet.
         self._last: list[tuple[Delivery, Note]] = []
         self._due = self._last_due = 0.0
-        #: How far those said they are that run now.
+        #: The latest progress of each running job.
         self.progress: dict[int, Progress] = {}
 
     def hear(self, child: Child, number: int, note: Note) -> None:
-        """Note what a run says."""
+        """Accept a note from an executor."""
         if (delivery := child.running.get(number)) is None:
             return  # it came late
         if note.progress is not None:
@@ -37,7 +37,7 @@ class Noting:
         self._news[number] = delivery, note
 
     def end(self, number: int) -> None:
-        """Note that a run has ended. Its log comes along with its outcome."""
+        """Record that a run has ended. Its log is part of its outcome."""
         if self.progress and self.progress.pop(number, None) is not None:
             news = self._news.pop(number, None)
             if news is not None and news[1].progress is not None:
@@ -46,7 +46,7 @@ class Noting:
             self._news.pop(number, None)
 
     def tell(self) -> None:
-        """Tell the ledger what is due. Call it before outcomes are recorded: behind them it is too late."""
+        """Store the notes that are due. Call it before storing outcomes, after which the ledger ignores them."""
         if not self._news and not self._last:
             return
         now = time.monotonic()
@@ -60,8 +60,8 @@ class Noting:
             told += self._news.values()
             self._news.clear()
         if told:
-            self._supply.note(told)
+            self._client.note(told)
 
     def patience(self, now: float) -> float | None:
-        """Return in how many seconds there is something to tell; None: nothing is foreseen."""
+        """Return the seconds until notes are due, or None if there are none."""
         return max(0.0, self._due - now) if self._news else None

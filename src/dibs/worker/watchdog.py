@@ -1,4 +1,4 @@
-"""Executors that are to make room for new ones: they have grown too large, or a run in them does not end."""
+"""Replaces executors that exceed their limits, and kills those that ignore a time limit or a cancellation."""
 
 from __future__ import annotations
 
@@ -8,20 +8,19 @@ import time
 from dibs.outcome import Cancelled
 from dibs.worker.child import Child
 from dibs.worker.crashes import judge_overtime
-from dibs.worker.frames import Began
+from dibs.worker.frames import TimerStarted
 from dibs.worker.options import TIMEOUT_PATIENCE, WorkerOptions
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds between two looks at how much memory an executor has in use.
+#: Seconds between two checks of the executors' memory.
 _INTERVAL = 0.25
-#: Seconds after which an executor that should have told of an overdue run is taken for silent: something in it
-#: holds the interpreter.
+#: Seconds that an executor has to report an overdue run. After that, a job must be holding the GIL.
 _SILENCE = 2.0
 
 
-class Upkeep:
-    """Sees which executors are worn, and kills those that only hold up what ignores its time limit."""
+class Watchdog:
+    """Checks the memory, the job count and the deadlines of each executor."""
 
     def __init__(self, options: WorkerOptions) -> None:
         self._max_bytes = options.max_memory * 1_000_000 if options.max_memory else None
@@ -30,29 +29,23 @@ class Upkeep:
         self._is_stale = False
 
     def note_end(self, child: Child) -> None:
-        """See whether an executor in which a job has ended is worn."""
+        """Check an executor's limits after a job has ended."""
         self._is_stale = self._max_bytes is not None
         if self._max_jobs is not None and child.finished >= self._max_jobs:
-            self.note_wear(child, f"{child.finished} jobs")
-
-    def note_wear(self, child: Child, cause: str) -> None:
-        """Have an executor replaced; it goes on until the new one is there."""
-        if not child.worn_by and not child.is_retired:
-            child.worn_by = cause
-            log.info("executor is to be replaced pid=%d cause=%s", child.pid, cause)
+            child.wear_out(f"{child.finished} jobs")
 
     def look(self, children: list[Child], now: float) -> None:
-        """See how much memory they have in use; rarely enough to cost nothing."""
+        """Check the executors' memory if a check is due."""
         if self._max_bytes is None or not self._is_stale or now - self._looked < _INTERVAL:
             return
         self._looked, self._is_stale = now, False
         for child in children:
             used = child.memory_bytes
             if used > self._max_bytes and child.finished:
-                self.note_wear(child, f"{used / 1e6:.0f} MB in use")
+                child.wear_out(f"{used / 1e6:.0f} MB in use")
 
     def patience(self, children: list[Child], now: float) -> float | None:
-        """Return in how many seconds there is something to see; None: nothing is foreseen."""
+        """Return the seconds until the next check, or None if none is planned."""
         waits = [
             deadline - now
             for child in children
@@ -65,18 +58,16 @@ class Upkeep:
         return max(0.0, min(waits)) if waits else None
 
     @staticmethod
-    def begin(child: Child, began: Began) -> None:
+    def begin(child: Child, began: TimerStarted) -> None:
         """Note that a run with a time limit has begun."""
-        if began.number in child.running:
-            deadline = time.monotonic() + began.timeout + TIMEOUT_PATIENCE + _SILENCE
-            child.limited[began.number] = deadline, began
+        child.start_timer(began, time.monotonic() + began.timeout + TIMEOUT_PATIENCE + _SILENCE)
 
     @staticmethod
     def condemn(child: Child, now: float) -> bool:
-        """Kill an executor if all that it still runs ignores its time limit, or one of them keeps it silent.
+        """Kill an executor if necessary, and tell whether it was killed.
 
-        The same at once if one of them ignores that it is cancelled. Returns whether it was killed. What becomes of
-        its jobs then is decided: the others are innocent.
+        That happens if all its jobs ignore their time limits, if one blocks it beyond its limit, or if one ignores
+        a cancellation. Its other jobs are requeued without losing an attempt.
         """
         if child.verdicts is not None or not (child.limited or child.cancelled):
             return False
@@ -84,12 +75,12 @@ class Upkeep:
         is_ignored = any(now >= deadline for deadline in child.cancelled.values())
         if not guilty and not is_ignored and not (child.overdue and child.overdue == set(child.running)):
             return False
-        child.verdicts = {
+        verdicts = {
             number: judge_overtime(child.running[number], child.limited[number][1], child.run_of(number))
             for number in guilty | child.overdue
         }
-        child.verdicts |= {number: Cancelled(child.run_of(number)) for number in child.cancelled}
-        what = "that a job is cancelled" if is_ignored else "a time limit"
+        verdicts |= {number: Cancelled(child.run_of(number)) for number in child.cancelled}
+        what = "a cancellation" if is_ignored else "a time limit"
         log.warning("executor killed: it ignores %s pid=%d", what, child.pid)
-        child.kill()
+        child.kill_with(verdicts)
         return True
