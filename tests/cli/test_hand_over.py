@@ -64,7 +64,7 @@ def test_an_app_in_a_file_is_found(shell: Shell) -> None:
         ([":app.add"], "names no module"),
         (["..tasks:app.add"], "names no module"),
         (["tasks:nosuch.add"], "has no 'nosuch'. Write tasks:app."),
-        (["tasks:Bury.add"], "no Dibs app"),
+        (["tasks:Bury.add"], "not a Dibs app"),
         (["tasks:app.add", "a.png"], "Argument 1 is not valid JSON: 'a.png'"),
         (["tasks:app.add", "{1}"], "Argument 1 is not valid JSON"),
         (["tasks:app.add", "1", "--kw", "right"], "write NAME=JSON"),

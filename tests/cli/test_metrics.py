@@ -187,13 +187,12 @@ def test_a_worker_that_lost_its_broker_is_well_and_not_ready_until_it_is_back(
 def test_a_supervisor_that_does_not_turn_is_not_well() -> None:
     from typing import cast
 
-    from dibs.worker.ending import Ending
-    from dibs.worker.showing import Showing
-    from dibs.worker.supply import Supply
-
+    from dibs.worker.broker_client import BrokerClient
     from dibs.worker.health import STUCK_AFTER, Health
+    from dibs.worker.shutdown import Shutdown
+    from dibs.worker.snapshots import SnapshotPublisher
 
-    health = Health(cast("Supply", None), cast("Showing", None), cast("Ending", None))
+    health = Health(cast("BrokerClient", None), cast("SnapshotPublisher", None), cast("Shutdown", None))
     well = health.is_well
     health._turned -= STUCK_AFTER
 
@@ -268,7 +267,7 @@ def test_queues_are_counted_though_the_broker_was_away_when_they_were_asked_for_
     ]
     monkeypatch.setattr(health, "connect", lambda *_, **__: broker)
     monkeypatch.setattr(health, "_FRESH", 0.0)
-    depths = health.Depths(Ready("amqp://h/", "", may_declare=True, queues=[], tasks=[]), ("a",))
+    depths = health.QueueCounts(Ready("amqp://h/", "", may_declare=True, queues=[], tasks=[]), ("a",))
 
     assert depths.ask() == []
     assert [info.name for info in depths.ask()] == ["a"]

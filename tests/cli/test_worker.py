@@ -85,7 +85,7 @@ def test_told_to_stop_it_ends_in_order(shell: Shell, number: signal.Signals) -> 
     [
         (["nosuch:app"], "no module 'nosuch'"),
         (["tasks:nosuch"], "has no 'nosuch'"),
-        (["tasks:listen"], "no Dibs app"),
+        (["tasks:listen"], "not a Dibs app"),
         (["nosuch.py:app"], "no file"),
         (["tasks:app", "-c", "0"], "-c 0"),
         (["tasks:app", "-p", "0"], "-p 0"),

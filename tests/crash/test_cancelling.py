@@ -94,7 +94,7 @@ def test_what_ignores_its_cancel_loses_its_executor(stage: Stage, name: str, mod
     info = stage.wait_for_status(job, "cancelled")
     assert (info.attempt, info.crashes) == (1, 0)
     until(lambda: len(worker.executors) == 1 and executor not in worker.executors)
-    assert "it ignores that a job is cancelled" in worker.log
+    assert "it ignores a cancellation" in worker.log
     assert len(stage.events("start")) == 1
 
 

@@ -86,7 +86,7 @@ def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> Non
     worker.signal(signal.SIGTERM)
 
     assert worker.wait() == 0
-    assert "handed back" in worker.log
+    assert "requeued unfinished" in worker.log
     assert stage.events("end") == []
     stage.open_gate()
     stage.worker("-p", "1")
@@ -104,7 +104,7 @@ def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
     worker.signal(signal.SIGTERM)
 
     assert worker.wait() == 0
-    assert "handed back" in worker.log
+    assert "requeued unfinished" in worker.log
 
 
 def test_a_stopping_worker_does_not_keep_what_others_could_do(stage: Stage) -> None:
