@@ -23,10 +23,10 @@ def test_the_released_version_keeps_headers_over_a_retry_a_death_and_a_replay(sh
 
         def is_dead():
             old.dibs("worker", str(tmp_path / "failing.py"), "-p", "1", "--burst")
-            return bool(app.broker.dead("default", limit=1))
+            return any(queue.dead for queue in app.broker.queues())
 
         until(is_dead)
-        until(lambda: [letter.message.attempt for letter in app.broker.dead("default", limit=1)] == [2])
+        until(lambda: (job.status(), job.info().attempt) == ("dead", 2))
         old.dibs("dead", "replay", job.id, "--yes")
         until(lambda: app.drain() and deaths)
 
