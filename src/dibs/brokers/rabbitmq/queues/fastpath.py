@@ -8,8 +8,10 @@ here, and `wire.py` goes the long way.
 from __future__ import annotations
 
 import struct
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from dibs.brokers.rabbitmq.amqp.codec import decode_value
+from dibs.model.headers import TAGS
 from dibs.model.message import Message, is_its_own
 
 _CONTENT_TYPE = "application/json"
@@ -23,6 +25,8 @@ _PUT = b"\x08dibs-putS"
 _RETURNS = b"\x10x-delivery-countl"
 #: The one that says to the ms what the timestamp says to the second: see `enqueued_header`.
 _ENQUEUED = b"\x0ddibs-enqueuedl"
+#: Precedes the other headers of a job with tags.
+_TAGS = b"\x09dibs-tagsF"
 _END = b"\x04dibs"
 
 _SIZE = struct.Struct(">I")
@@ -47,6 +51,7 @@ class Plain(NamedTuple):
     reply_to: str | None
     #: How often it was given back; None: the server does not say.
     returns: int | None
+    headers: dict[str, Any]
 
 
 def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
@@ -97,6 +102,9 @@ def decode(data: bytes) -> Plain | None:
     try:
         start = _TABLE + 4
         table_end = start + _SIZE.unpack_from(data, _TABLE)[0]
+        headers = {}
+        if data.startswith(_TAGS, start):
+            headers[TAGS], start = decode_value(data, start + len(_TAGS) - 1, 0)
         if not data.startswith(_PUT, start):
             return None
         start += len(_PUT)
@@ -125,7 +133,7 @@ def decode(data: bytes) -> Plain | None:
         return None
     if enqueued is not None and not 0 <= enqueued <= _MOST_SECONDS * 1000:
         return None
-    return Plain(put, priority, job, timestamp, enqueued, task, reply_to, returns)
+    return Plain(put, priority, job, timestamp, enqueued, task, reply_to, returns, headers)
 
 
 def enqueued_header(message: Message) -> int | None:

@@ -221,6 +221,7 @@ def _read_plain(plain: Plain, body: bytes, queue: str, *, redelivered: bool) -> 
         id=plain.id,
         task=plain.task,
         content_type="application/json",
+        headers=plain.headers,
         properties={} if plain.reply_to is None else {"reply_to": plain.reply_to},
         priority=plain.priority,
         enqueued=plain.timestamp * 1000 if plain.enqueued is None else plain.enqueued,
