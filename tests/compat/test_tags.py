@@ -2,10 +2,13 @@
 
 import sqlite3
 from contextlib import closing
+from subprocess import PIPE, Popen
+
+import pytest
 
 from dibs import Dibs
 from dibs.model.message import new_id
-from tests.compat.test_versions import APP, Version
+from tests.compat.test_versions import APP, PYTHONS, Version
 from tests.conformance.asking import found
 from tests.waiting import until
 
@@ -38,3 +41,29 @@ def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(share
             app.drain()
             with closing(sqlite3.connect(shared_world.path)) as file:
                 assert sorted(file.execute("SELECT job FROM dibs_tags")) == [("replayed",), ("retried",)]
+
+
+@pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
+def test_both_versions_can_use_one_index_file_at_the_same_time(shared_world, tmp_path):
+    url, namespace = f"{shared_world.url}?index={tmp_path}/index.db", shared_world.namespace
+    reader = (
+        "import dibs, sys\n"
+        f"app = dibs.Dibs({url!r}, namespace={namespace!r})\n"
+        "for line in sys.stdin: print(app.broker.ledger.job(line.strip()) is not None, flush=True)"
+    )
+    with (
+        closing(Dibs(url, namespace=namespace)) as app,
+        Popen([PYTHONS["old"], "-c", reader], stdin=PIPE, stdout=PIPE, text=True) as old,
+    ):
+        work = app.task(name="work", tags="key")(lambda key: None)
+
+        def old_knows(job):
+            print(job.id, file=old.stdin, flush=True)
+            return old.stdout.readline() == "True\n"
+
+        first = work.enqueue(1)
+        until(lambda: old_knows(first))
+        assert found(app, tags={"key": 1}) == [first.id]
+        second = work.enqueue(2)
+        until(lambda: old_knows(second))
+        assert found(app, tags={"key": "*"}) == [second.id, first.id]
