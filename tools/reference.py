@@ -58,7 +58,7 @@ def _api():
 
 def _errors():
     yield "# Errors"
-    yield _prose(dibs.errors.__doc__)
+    yield _prose(inspect.getdoc(dibs.errors))
     for name, value in vars(dibs.errors).items():
         if _is_error(value):
             yield from _entry(f"dibs.{name}")

@@ -4,6 +4,7 @@ import re
 
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.cli.main import _parser
+from dibs.model import headers
 from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, name_of
 from tools import reference
 
@@ -55,8 +56,9 @@ def test_the_manual_stays_short():
 
 def test_the_wire_page_names_every_header():
     text = (DOCS / "reference" / "wire.md").read_text()
+    names = {*wire._CHECKS, headers.TAGS, headers.TIMEOUT, headers.RETRIES, headers.ON_DEAD}
 
-    assert {name for name in wire._CHECKS if f"`{name}`" not in text} == set()
+    assert {name for name in names if f"`{name}`" not in text} == set()
 
 
 def test_the_guarantees_name_tests_that_exist():
