@@ -18,7 +18,7 @@ import msgspec
 from dibs.brokers.sqlite import cancels, rows
 from dibs.ledger import forgetting, history
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, Note, body_note
-from dibs.ledger.schema import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION, insert_into
 from dibs.ledger.tally import Tally
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
@@ -107,9 +107,7 @@ UPDATE dibs_jobs SET body = x'', error = iif(private, NULL, error), headers = ii
 WHERE seq = ? AND receipt = ?
 """
 _DROP_BODY = "DELETE FROM dibs_bodies WHERE job = ?"
-_ADD_RUN = """
-INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VALUES (?, ?, ?, ?, ?, 'retry', ?)
-"""
+_ADD_RUN = insert_into("dibs_runs", ("job", "attempt", "started", "ended", "worker", "outcome", "error"))
 _ADD_INTERRUPTED = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
 SELECT id, attempt, ?, ?, ?, 'interrupted' FROM dibs_jobs WHERE seq = ? AND receipt = ?
@@ -357,7 +355,9 @@ class _Records:
             return
         row.started, row.worker = run.started, self._worker
         error = None if message.is_private else message.error
-        self._runs.append((message.id, delivery.message.attempt, run.started, run.ended, self._worker, error))
+        self._runs.append(
+            (message.id, delivery.message.attempt, run.started, run.ended, self._worker, "retry", error)
+        )
 
     def _keep_log(self, delivery: Delivery, run: Run | None) -> None:
         if run is not None and run.log:

@@ -96,6 +96,8 @@ def count_waiting(connection: sqlite3.Connection, queue: str) -> Iterator[int]:
     wanted = {"queue": queue, "priority": _MOST, "seq": _LEAST, "limit": _SLICE}
     while (priority := connection.execute(_NEXT_PRIORITY, wanted).fetchone()[0]) is not None:
         wanted |= {"priority": priority, "seq": _LEAST}
-        while (found := connection.execute(_COUNT_SLICE, wanted).fetchone())[0]:
-            yield found[0]
-            wanted["seq"] = found[1]
+        while True:
+            count, wanted["seq"] = connection.execute(_COUNT_SLICE, wanted).fetchone()
+            if not count:
+                break
+            yield count

@@ -30,6 +30,7 @@ from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import MEMBERS, Board, fifo_path, poke
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
+from dibs.ledger.schema import insert_into
 from dibs.model.message import now_ms
 from dibs.text.commands import shell
 
@@ -52,9 +53,7 @@ _FREE_SLOT = """
 SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers)
 WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
 """
-_ADD = """
-INSERT INTO dibs_workers (slot, host, pid, boot, started, lock, queues) VALUES (?, ?, ?, ?, ?, '', ?) RETURNING id
-"""
+_ADD = insert_into("dibs_workers", ("slot", "host", "pid", "boot", "started", "lock", "queues")) + " RETURNING id"
 _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
 _DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
@@ -173,7 +172,7 @@ class Membership:
         """Insert the row and lock its file. Ids whose lock is taken belong to an older database of this name."""
         boot = _boot()
         while True:
-            values = (self.slot, socket.gethostname(), os.getpid(), boot, now_ms(), queues)
+            values = (self.slot, socket.gethostname(), os.getpid(), boot, now_ms(), "", queues)
             (worker,) = self._connection.execute(_ADD, values).fetchone()
             descriptor = _lock(lock_path(self._store.directory, worker))
             if descriptor is None:
