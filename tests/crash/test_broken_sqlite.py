@@ -93,7 +93,7 @@ def no_more_space(stage: SqliteStage, worker: Worker) -> Iterator[str]:
     for pid, (_, hard) in limits.items():
         resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, hard))
     try:
-        yield "reports an error .*nothing was stored. Look at the space"
+        yield "reports an error .*nothing was stored. Check the free space"
     finally:
         for pid, limit in limits.items():
             resource.prlimit(pid, resource.RLIMIT_FSIZE, limit)
@@ -124,7 +124,7 @@ broker.send([job("left")])
     with Process(stage.world.url, script) as program:
         assert program.heard() == "ready"
         os.waitpid(program.pid, os.WUNTRACED)
-        yield f"locked by process {program.pid} for .*let it go on or end it"
+        yield f"locked by process {program.pid} for .*resume or end it"
         program.go_on()
         assert program.end() == 0
     assert stage.app.broker.purge("left", state="ready") == 1  # it was stored after all
