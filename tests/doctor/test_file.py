@@ -64,7 +64,7 @@ def test_a_file_that_is_not_there_is_a_problem_and_is_not_made(tmp_path: Path) -
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(("place", "why"), [("", "is a directory"), ("nosuch/dibs.db", "does not exist. Make it")])
+@pytest.mark.parametrize(("place", "why"), [("", "is a directory"), ("nosuch/dibs.db", "does not exist. Create it")])
 def test_where_no_worker_could_make_a_file_none_is_to_be_started(tmp_path: Path, place: str, why: str) -> None:
     told = found(look(f"sqlite:///{tmp_path / place}"))["store-unusable"]
 
