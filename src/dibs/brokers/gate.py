@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Literal, Protocol
 
 import msgspec
 
 from dibs.model.keys import PRIVATE, Keys
+from dibs.model.message import Delivery
 
 #: The most keys per limit, and the most job ids per key, that a report names.
 SHOWN = 20
@@ -106,6 +107,26 @@ class Gate(Protocol):
     def override(self, name: str, running: int | None) -> None:
         """Set a limit's number durably for all workers; None resets it. The caller has checked both values."""
         ...
+
+
+class Turns:
+    """Divides a consumer's room between gated and plain jobs, so that neither kind starves."""
+
+    def __init__(self) -> None:
+        self._is_gated_next = True
+
+    def take(
+        self, room: int, gated: Callable[[int], list[Delivery]], plain: Callable[[int], list[Delivery]]
+    ) -> list[Delivery]:
+        """Take half of `room` from each source, or more if the other one has too few."""
+        share = (room + self._is_gated_next) // 2
+        first = gated(share) if share else []
+        second = plain(room - len(first)) if len(first) < room else []
+        if len(first) == share and (left := room - share - len(second)):
+            first += gated(left)
+        if first or second:
+            self._is_gated_next = len(first) <= len(second)
+        return first + second
 
 
 class Group(msgspec.Struct, frozen=True, gc=False):

@@ -1,0 +1,134 @@
+"""Parks gated jobs and merges calls. The caller holds the write transaction."""
+
+from __future__ import annotations
+
+import functools
+import json
+import sqlite3
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from dibs.ledger.schema import Database
+from dibs.ledger.tables import DUE, IS_PARKED, PARKED
+from dibs.model.keys import KEYS, Keys, read_keys
+from dibs.model.message import Message, now_ms
+
+#: A job's header with the keys, for `decode_keys`. A blob ignores the text factory of `enqueue_in`'s connection.
+HEADER = f"""CAST(iif(json_valid(headers), json_extract(headers, '$."{KEYS}"'), NULL) AS BLOB)"""
+#: The jobs that hold their keys. Lower receipts belong to `dibs move`, and an expired job is only being buried.
+#: Served by dibs_running.
+HOLDERS = "dibs_jobs WHERE state = 2 AND receipt >= 1 << 40 AND headers NOTNULL AND ifnull(expires >= started, 1)"
+#: If this many jobs of one key are parked together, they go straight to its line, and no claim has to move them.
+_LONG_LINE = 1000
+
+# Served by the index of the ids.
+_FIND = f"""
+SELECT seq, {HEADER} FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +state < 2 AND headers NOTNULL
+"""  # noqa: S608 -- of constants
+_DROP_CALL = "DELETE FROM dibs_jobs WHERE id = ?"
+# Served by the primary keys.
+_PARK = f"""
+UPDATE dibs_jobs SET state = 1, due = {PARKED} + max(0, min(ifnull({DUE}, 0), {PARKED - 1})) WHERE seq = ?
+"""  # noqa: S608
+_INDEX = f"""
+INSERT OR REPLACE INTO dibs_waiting (place, of_queue, rank, unique_key, not_before, deadline, line)
+SELECT seq, queue, priority, nullif(?2, ''), due - {PARKED}, expires, iif(due - {PARKED} <= ?4, ?3, NULL)
+FROM dibs_jobs WHERE seq = ?1
+"""  # noqa: S608
+_UNINDEX = "DELETE FROM dibs_waiting WHERE place IN (SELECT value FROM json_each(?))"
+# If either expiry is NULL, for never, so is the maximum.
+_BRING_FORWARD = f"""
+UPDATE dibs_jobs SET due = min(due, {PARKED} + ?), priority = max(priority, ?), expires = max(expires, ?)
+WHERE seq = ?
+"""  # noqa: S608
+# Served by dibs_waiting_unique.
+_WAITING = f"""
+SELECT seq, CAST(id AS BLOB) FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
+WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1)
+ORDER BY max(not_before, ?2), seq LIMIT 1
+"""  # noqa: S608
+_RUNNING = f"SELECT CAST(id AS BLOB), {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
+# Served by dibs_waiting_line.
+_BLOCKED_QUEUES = """
+SELECT name FROM dibs_queues WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
+"""
+# Served by dibs_delayed alone, except for the jobs that it finds.
+_UNINDEXED = f"""
+SELECT id FROM dibs_jobs WHERE queue IN (SELECT value FROM json_each(?)) AND {IS_PARKED}
+AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queue)
+"""  # noqa: S608
+
+
+@functools.lru_cache(4096)
+def decode_keys(header: bytes | None) -> Keys | None:
+    """Return the keys in a value of `HEADER`."""
+    try:
+        return read_keys({KEYS: msgspec.json.decode(header)}) if header else None
+    except (ValueError, RecursionError):
+        return None
+
+
+def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
+    """Park or merge the gated jobs among new calls, whose rows were just inserted.
+
+    A merged call's row is deleted. The result maps its id to that of the job that does the work.
+    """
+    gated = [(call, keys) for call in calls if call.headers and (keys := read_keys(call.headers))]
+    park(connection, [call.id for call, keys in gated if not keys.unique])
+    rows = connection.execute(_RUNNING).fetchall() if any(keys.skips for _, keys in gated) else []
+    running = {keys.unique: job_id.decode() for job_id, header in rows if (keys := decode_keys(header))}
+    merged = {}
+    for call, keys in gated:
+        if not keys.unique:
+            continue
+        job_id = _bring_forward(connection, call, keys) or (running.get(keys.unique) if keys.skips else None)
+        if job_id is None:
+            park(connection, [call.id])
+        else:
+            merged[call.id] = job_id
+            connection.execute(_DROP_CALL, (call.id,))
+    return merged
+
+
+def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | None:
+    now = now_ms()
+    for seq, job_id in connection.execute(_WAITING, (keys.unique, now)).fetchall():
+        connection.execute(_BRING_FORWARD, (max(0, call.due or 0), call.priority, call.expires, seq))
+        connection.execute(_INDEX, (seq, keys.unique, "", now))
+        return str(job_id, "utf-8")
+    return None
+
+
+def park(connection: Database, ids: Sequence[str]) -> None:
+    """Park the gated jobs among these. This must follow each statement that makes a job ready or delayed."""
+    rows = connection.execute(_FIND, (json.dumps(ids),)).fetchall() if ids else []
+    gated = sorted((seq, keys.unique, keys.limit_key) for seq, header in rows if (keys := decode_keys(header)))
+    if not gated:
+        return
+    now, counts = now_ms(), Counter(key for _, _, key in gated)
+    connection.executemany(_PARK, [(seq,) for seq, _, _ in gated])
+    connection.executemany(
+        _INDEX, [(seq, unique, key if counts[key] >= _LONG_LINE else "", now) for seq, unique, key in gated]
+    )
+
+
+def gated_ids(messages: Iterable[Message]) -> list[str]:
+    """Return the ids of the messages that have keys."""
+    return [message.id for message in messages if KEYS in message.headers and read_keys(message.headers)]
+
+
+def unindex(connection: sqlite3.Connection, seqs: Sequence[int]) -> None:
+    """Remove jobs that are no longer parked from `dibs_waiting`."""
+    connection.execute(_UNINDEX, (json.dumps(seqs),))
+
+
+def find_unindexed(connection: sqlite3.Connection, queues_json: str) -> list[str]:
+    """Return the parked jobs that the `dibs move` of an older version has brought to these queues."""
+    return [job_id for (job_id,) in connection.execute(_UNINDEXED, (queues_json,))]
+
+
+def blocked_queues(connection: sqlite3.Connection) -> list[str]:
+    """Return the queues whose workers must be woken when a key gets room."""
+    return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]

@@ -1,0 +1,65 @@
+"""The operator's side of the gate on SQLite."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+
+from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.sqlite.gate import numbers
+from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, blocked_queues, decode_keys
+from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.wake import SLOTS
+from dibs.ledger.tables import IS_PARKED, PARKED
+from dibs.model.message import now_ms
+
+_IS_OURS = "queue IN (SELECT name FROM dibs_queues WHERE substr(name, 1, length(:prefix)) = :prefix)"
+_COLUMNS = f"""
+{HEADER}, ifnull(task, ''), substr(queue, length(:prefix) + 1),
+iif(state = 2, 'running', iif(due <= {PARKED} + :now, 'ready', 'delayed')), id
+"""
+_RUNNING = f"SELECT {_COLUMNS} FROM {HOLDERS} AND {_IS_OURS}"  # noqa: S608 -- of constants
+# Served by dibs_delayed.
+_WAITING = f"SELECT {_COLUMNS}, count(*) FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS} GROUP BY 1, 2, 3, 4"  # noqa: S608
+# Served by the index of the ids.
+_ONE = f"SELECT {_COLUMNS} FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_IS_OURS}"  # noqa: S608
+
+
+class SqliteGate:
+    """See `Gate`."""
+
+    def __init__(self, open_file: Callable[[], Opened], *, prefix: str) -> None:
+        self._open = open_file
+        self._prefix = prefix
+
+    def report(self) -> GateReport:
+        """Return what runs and what waits."""
+        with self._open().snapshot() as connection:
+            groups = self._groups(connection, _RUNNING) + self._groups(connection, _WAITING)
+            declared, by_hand = numbers.read(connection, self._prefix)
+        return make_report(groups, declared, by_hand)
+
+    def blockers(self, job_id: str) -> list[Blocker]:
+        """Return the full keys of a waiting job."""
+        with self._open().snapshot() as connection:
+            if not (found := self._groups(connection, _ONE, id=job_id)):
+                return []
+            running = self._groups(connection, _RUNNING)
+            return find_blockers(found[0], running, numbers.current(connection, self._prefix))
+
+    def overrides(self) -> dict[str, int]:
+        """Return the numbers that were set by hand."""
+        with self._open().snapshot() as connection:
+            return numbers.read(connection, self._prefix)[1]
+
+    def override(self, name: str, running: int | None) -> None:
+        """Set a limit's number for all workers; None resets it."""
+        opened = self._open()
+        with opened.connection() as connection, opened.store.write(connection):
+            numbers.override(connection, self._prefix, name, running)
+            queues = blocked_queues(connection)
+        opened.board.wake(queues, SLOTS)
+
+    def _groups(self, connection: sqlite3.Connection, query: str, **values: str) -> list[Group]:
+        rows = connection.execute(query, {"prefix": self._prefix, "now": now_ms(), **values})
+        return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]

@@ -1,0 +1,78 @@
+"""An app with unique and limited tasks, and consumers that hold their jobs by hand."""
+
+from dibs import Done, Limit, Unique, UnknownJob
+from tests.waiting import receive, receive_nothing, until
+
+API = Limit("api", running=1)
+
+
+def work(key, note=None):
+    return note
+
+
+class Shop:
+    def __init__(self, app):
+        self.app = app
+        app.queue("other")
+        self.plain = app.task(name="plain")(work)
+        self.unique = app.task(name="unique", unique="key")(work)
+        self.skipping = app.task(name="skipping", unique=Unique(by="key", while_running="skip"))(work)
+        self.limited = app.task(name="limited", limit=API.by("key"))(work)
+        self.both = app.task(name="both", unique="key", limit=API.by("note"))(work)
+        self.consumers = []
+        self._holders = {}
+        self.consumer = self.consume()
+
+    def consume(self, queue="default", **limits):
+        consumer = self.app.broker.consume([queue], limit=16)
+        self.consumers.append(consumer)
+        consumer.declare_limits(limits)
+        return consumer
+
+    def stop(self, consumer):
+        self.consumers.remove(consumer)
+        consumer.close()
+
+    def close(self):
+        for consumer in self.consumers[::-1]:
+            self.stop(consumer)
+
+    def start(self, *jobs, on=None):
+        """Receive exactly these jobs, and return the first delivery."""
+        consumer = on or self.consumer
+        got = receive(consumer, len(jobs))
+        consumer.receive(0)
+        assert sorted(each.message.id for each in got) == sorted(job.id for job in jobs)
+        self._holders |= {each.message.id: (consumer, each) for each in got}
+        return got[0]
+
+    def end(self, job, outcome=Done(b"null")):
+        consumer, delivery = self._holders.pop(job.id)
+        consumer.settle([(delivery, outcome)])
+
+    def starts_nothing(self, on=None):
+        consumer = on or self.consumer
+        within = 0.2 if self.app.broker.capabilities.pushes_deliveries else 0.005
+        return receive_nothing(consumer, within=within) and not consumer.receive(0)
+
+    def until(self, condition):
+        until(lambda: not any(consumer.receive(0) for consumer in self.consumers) and condition())
+
+    def info(self, name):
+        return next((each for each in self.app.broker.gate.report().limits if each.name == name), None)
+
+    def counts(self, name):
+        info = self.info(name)
+        return (0, 0, 0) if info is None else (info.running, info.waiting, info.delayed)
+
+    def has(self, name, running=0, waiting=0, delayed=0):
+        self.until(lambda: self.counts(name) == (running, waiting, delayed))
+
+    def has_merged(self, call, job):
+        def leads_there():
+            try:
+                return self.app.job(call.id).info().id == job.id
+            except UnknownJob:
+                return False
+
+        self.until(leads_there)
