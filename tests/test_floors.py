@@ -24,6 +24,8 @@ FLOORS = {
     "dibs.functions": 1,
     "dibs.ledger": 1,
     "dibs.brokers.contract": 1,
+    "dibs.brokers.gate": 1,
+    "dibs.brokers.waitlist": 1,
     "dibs.moving.ends": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.sqlite": 2,

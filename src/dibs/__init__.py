@@ -37,6 +37,7 @@ from dibs.errors import (
 from dibs.job import Job, Prepared
 from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.snapshot import Snapshot
+from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
@@ -93,6 +94,7 @@ __all__ = [
     "JobInfo",
     "JobTimeout",
     "LedgerUnavailable",
+    "Limit",
     "Message",
     "MessageTooLarge",
     "Outcome",
@@ -116,6 +118,7 @@ __all__ = [
     "StoreUnusable",
     "Task",
     "TaskOptions",
+    "Unique",
     "UnknownJob",
     "UnknownQueue",
     "UnknownTask",

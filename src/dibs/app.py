@@ -13,6 +13,7 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker
+from dibs.client.gating import Gating, require_ledger
 from dibs.client.queues import Queues, QueueType
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
@@ -24,9 +25,11 @@ from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
 from dibs.job import Job, Prepared, messages_of
 from dibs.ledger.life import Page
+from dibs.limit import Limit, Unique
 from dibs.model import codec, limits
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
+from dibs.model.keys import read_keys
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
@@ -97,6 +100,7 @@ class Dibs:
         self._listeners: dict[str, Listener] = {}
         self._queues = Queues()
         self._hooks = Hooks()
+        self._gating = Gating()
         self._origins = Origins()
         self._origins.record()
         try:
@@ -117,7 +121,13 @@ class Dibs:
     def task(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
     @overload
     def task(
-        self, *, name: str | None = None, tags: str | Sequence[str] = (), **options: Unpack[TaskOptions]
+        self,
+        *,
+        name: str | None = None,
+        tags: str | Sequence[str] = (),
+        unique: bool | str | Sequence[str] | Unique | None = None,
+        limit: Limit | None = None,
+        **options: Unpack[TaskOptions],
     ) -> TaskDecorator: ...
     def task(
         self,
@@ -125,6 +135,8 @@ class Dibs:
         *,
         name: str | None = None,
         tags: str | Sequence[str] = (),
+        unique: bool | str | Sequence[str] | Unique | None = None,
+        limit: Limit | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Register a plain or `async` function as a task. Use it with or without parentheses.
@@ -134,16 +146,29 @@ class Dibs:
         Args:
             name: the name by which workers find the task. Default: `module.function`.
             tags: the parameter or parameters whose arguments become tags, as in `tags="order_id"`.
+            unique: the parameter or parameters that form a key, True for all, or a `Unique`. Per key, one job runs
+                and at most one waits.
+            limit: a `Limit` on the jobs that run at a time over all workers, or `limit.by("name")` for one per value.
             options: see `TaskOptions`. They win over the app's `defaults`.
 
         Raises:
             BadTask: a method, a generator, a nested function without `name`, or a name that is taken.
-            BadName, BadOption: a value is invalid, or a tag names no parameter.
+            BadName, BadOption: a value is invalid, a tag or a key names no parameter, or a limit has two numbers.
         """
         sending, policy = split_options({**self._defaults, **options})
 
         def register(function: Callable[..., Any]) -> AnyTask:
-            task = make_task(function, name, options=sending, policy=policy, tags=tags, enqueue=self._enqueue)
+            task = make_task(
+                function,
+                name,
+                options=sending,
+                policy=policy,
+                tags=tags,
+                namespace=self.namespace,
+                unique=unique,
+                limit=limit,
+                enqueue=self._enqueue,
+            )
             return self._register(task, is_named=name is not None)
 
         return register if function is None else register(function)
@@ -337,7 +362,7 @@ class Dibs:
         broker = self._connection.broker  # which declares nothing: that would wait for the caller's own write lock
         messages = self._with_headers(messages_of(prepared))
         self._check(messages)
-        self._pass_on(messages, functools.partial(broker.send_in, connection))
+        messages = self._pass_on(messages, functools.partial(broker.send_in, connection))
         return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
 
     # Asking
@@ -467,7 +492,7 @@ class Dibs:
 
         if not self.queue_names:
             return []
-        return drain(self.broker, sorted(self.queue_names), self._runner(), self._hooks)
+        return drain(self.broker, sorted(self.queue_names), self._runner(), self._hooks, self._gating)
 
     def worker(
         self,
@@ -540,18 +565,18 @@ class Dibs:
         return [message.id for message in messages]
 
     def _enqueue(self, messages: Sequence[Message]) -> list[Job[Any]]:
-        self._send(self._with_headers(messages))
-        return Job.of(messages, self, is_ours=True)
+        return Job.of(self._send(self._with_headers(messages)), self, is_ours=True)
 
     def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]:
         return [self._hooks.add_headers(message) for message in messages] if self._hooks.on_enqueue else messages
 
-    def _send(self, messages: Sequence[Message]) -> None:
+    def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
         if messages:
             self._check(messages)
             if self._connection.create_default() and IMPORT_WARNING.get() is None:  # a worker has its own warning
                 self._report_new_database()
-            self._pass_on(messages, self.broker.send)
+            return self._pass_on(messages, self.broker.send)
+        return messages
 
     def _check(self, messages: Sequence[Message]) -> None:
         if (notify := IMPORT_WARNING.get()) is not None:
@@ -560,6 +585,8 @@ class Dibs:
         for message in messages:
             if message.headers or message.properties:
                 limits.check_headers(message)
+                if (keys := read_keys(message.headers)) and keys.unique:
+                    require_ledger(self._connection.broker, message.task)
                 if message.task is None and (change := limits.find_amqp_change(message.headers)):
                     notices.warn(f"{change} Put the value into the body.")
         if self._interactive and not self.url.lower().startswith("memory:"):
@@ -579,11 +606,14 @@ class Dibs:
             f"To run its jobs, start a worker in that directory: {command('worker', app)}"
         )
 
-    def _pass_on(self, messages: Sequence[Message], send: Send) -> None:
+    def _pass_on(self, messages: Sequence[Message], send: Send) -> Sequence[Message]:
+        """Send messages, and return them with the ids of the jobs that do their work."""
         for integration in self._hooks.integrations.values():
             if integration.around_send is not None:
                 send = functools.partial(integration.around_send, send)
-        send(messages)
+        if not (merged := send(messages)):
+            return messages
+        return [msgspec.structs.replace(each, id=merged.get(each.id, each.id)) for each in messages]
 
     def _runner(self) -> Runner:
         from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it
@@ -600,7 +630,9 @@ class Dibs:
     def _add_death_handler(
         self, function: Callable[[DeadJob], Any], *, name: str | None, options: Options, policy: Policy
     ) -> AnyTask:
-        task = make_task(function, name, options=options, policy=policy, tags=(), enqueue=self._enqueue)
+        task = make_task(
+            function, name, options=options, policy=policy, tags=(), namespace=self.namespace, enqueue=self._enqueue
+        )
         task.signature.expect_one(DeadJob)
         self._register(task, is_named=name is not None)
         template, now = options.make_template(content_type="application/json", task=task.name), now_ms()
@@ -613,6 +645,8 @@ class Dibs:
 
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
+        if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
+            self._gating.add(task.name, rule.limit, is_unique=rule.select_unique is not None)
         self._tasks[task.name] = task
         self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 import msgspec
 
 from dibs.app import Dibs
+from dibs.brokers.contract import Merged
 from dibs.current import CurrentJob, message_of
 from dibs.execution.hooks import Around, Integration, Send
 from dibs.model.message import Message
@@ -58,7 +59,7 @@ class Tracing:
         #: What all spans say of the broker, and its URL: an app may be given another one.
         self._broker: tuple[str, dict[str, str | int]] = ("", {})
 
-    def send(self, send: Send, messages: Sequence[Message]) -> None:
+    def send(self, send: Send, messages: Sequence[Message]) -> Merged:
         """Send messages, each with the context of a new span."""
         spans = [
             self._tracer.start_span(
@@ -67,7 +68,7 @@ class Tracing:
             for message in messages
         ]
         try:
-            send([_carrying(message, span) for message, span in zip(messages, spans, strict=True)])
+            return send([_carrying(message, span) for message, span in zip(messages, spans, strict=True)])
         except BaseException as error:
             for span in spans:
                 _fail(span, error)

@@ -23,6 +23,7 @@ from dibs.text import habits, notices
 
 if TYPE_CHECKING:
     from dibs.functions.function import Selector, Signature
+    from dibs.functions.keys import KeyRule
 
 P = ParamSpec("P")
 #: What a call returns: for a coroutine function the coroutine.
@@ -57,6 +58,7 @@ class Task(Generic[P, C, R]):
         options: Options,
         policy: Policy,
         select_tags: Selector | None,
+        namespace: str,
         enqueue: Callable[[Sequence[Message]], list[Job[Any]]],
     ) -> None:
         functools.update_wrapper(self, function, updated=())
@@ -67,6 +69,9 @@ class Task(Generic[P, C, R]):
         self.policy = policy
         self.signature = signature
         self._select_tags = select_tags
+        self._namespace = namespace
+        #: None if the task is neither unique nor limited.
+        self._key_rule: KeyRule | None = None
         self._enqueue = enqueue
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
         self._tags: dict[str, Any] = {}
@@ -122,6 +127,7 @@ class Task(Generic[P, C, R]):
         retries: int = _ABSENT,
         headers: Mapping[str, Any] | None = _ABSENT,
         tags: Mapping[str, Any] | None = _ABSENT,
+        key: object = _ABSENT,
     ) -> Task[P, C, R]:
         """Return a copy of this task that enqueues with other options.
 
@@ -139,6 +145,8 @@ class Task(Generic[P, C, R]):
                 over those of `on_enqueue`. None clears those of an earlier `using`.
             tags: names and values by which to find the job. They are added like headers, and win over the tags
                 from arguments. A value of None gives no tag.
+            key: a JSON value, usually a str, that replaces the key of `unique=`. It makes the call unique even if the
+                task is not, and does not affect `limit=`. None clears that of an earlier `using`.
 
         Raises:
             BadName, BadOption: a value is invalid.
@@ -146,7 +154,7 @@ class Task(Generic[P, C, R]):
         """
         given = {"queue": queue, "priority": priority, "delay": delay, "at": at, "expires": expires, "id": id}
         given["keep"] = keep
-        changed: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
+        changed: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         copied = object.__new__(type(self))
         copied.__dict__.update(self.__dict__)
         copied.options = replace(self.options, **changed)
@@ -162,6 +170,8 @@ class Task(Generic[P, C, R]):
             copied._tags = _merge("tags", self._tags, tags)
             for name in copied._tags:
                 check_tag_name(name)
+        if key is not _ABSENT:
+            copied._key_rule = (self._key_rule or self._make_key_rule()).with_key(key)
         copied._template = copied._make_template()
         return copied
 
@@ -169,8 +179,18 @@ class Task(Generic[P, C, R]):
         headers = self._headers | self._overrides
         return self.options.make_template(content_type="application/json", task=self.name, headers=headers)
 
+    def _make_key_rule(self, unique: object = None, limit: object = None) -> KeyRule:
+        from dibs.functions.keys import KeyRule  # noqa: PLC0415 -- only unique and limited tasks need it
+
+        rule = KeyRule(
+            namespace=self._namespace, task=self.name, signature=self.signature, is_private=self.options.private
+        )
+        return rule.with_options(unique, limit)
+
     def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         message = self.options.fill(self._template, self.signature.encode(args, kwargs))
+        if self._key_rule is not None:
+            message = self._key_rule.apply(message, (args, kwargs))
         return self._tagged(message, args, kwargs) if self._select_tags or self._tags else message
 
     def _tagged(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
@@ -206,13 +226,16 @@ def make_task(
     options: Options,
     policy: Policy,
     tags: str | Sequence[str],
+    namespace: str,
+    unique: object = None,
+    limit: object = None,
     enqueue: Callable[[Sequence[Message]], list[Job[Any]]],
 ) -> AnyTask:
     """Check a function and return it as a task. The default name is `module.function`.
 
     Raises:
         BadTask: a worker could not run the function.
-        BadName, BadOption: the name or a tag is invalid.
+        BadName, BadOption: the name, a tag, `unique` or `limit` is invalid.
     """
     from dibs.functions.function import Signature, check_function, is_async, task_name  # noqa: PLC0415 -- slow import
 
@@ -226,15 +249,19 @@ def make_task(
         raise BadOption(f"Task {chosen} has {len(names)} tags; the limit is {MAX_TAGS}.")
     for tag in names:
         check_tag_name(tag)
-    return kind(
+    task = kind(
         function,
         name=chosen,
         signature=signature,
         options=options,
         policy=policy,
         select_tags=select_tags,
+        namespace=namespace,
         enqueue=enqueue,
     )
+    if limit is not None or (unique is not None and unique is not False):
+        task._key_rule = task._make_key_rule(unique, limit)  # noqa: SLF001 -- of this module
+    return task
 
 
 class TaskDecorator(Protocol):

@@ -46,9 +46,9 @@ class Shop:
         self._holders |= {each.message.id: (consumer, each) for each in got}
         return got[0]
 
-    def end(self, job, outcome=Done(b"null")):
+    def end(self, job, outcome=None):
         consumer, delivery = self._holders.pop(job.id)
-        consumer.settle([(delivery, outcome)])
+        consumer.settle([(delivery, outcome or Done(b"null"))])
 
     def starts_nothing(self, on=None):
         consumer = on or self.consumer

@@ -116,7 +116,7 @@ def test_a_batch_is_merged_like_single_calls(shop):
 def test_enqueue_in_merges_within_the_callers_transaction(shop, world):
     job = shop.unique.using(delay=HOUR).enqueue(7)
     with closing(sqlite3.connect(world.path)) as connection:
-        connection.text_factory, connection.row_factory = bytes, lambda *_: None
+        connection.row_factory = lambda *_: None
         shop.app.enqueue_in(connection, [shop.unique.prepare(7), shop.limited.prepare(1)])
         connection.rollback()
         assert shop.starts_nothing()

@@ -104,12 +104,16 @@ _NAMED = defaultdict(lambda: 1)
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
         (depths._COUNT_DELAYED, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
-        (counts._READY, (), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (counts._DELAYED, (), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (counts._READY, {"now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (counts._DELAYED, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
         (counts._DEAD, (), "COVERING INDEX dibs_dead (state=? AND queue=?)"),
-        (counts._PURGE["ready"], ("a", 1), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (counts._PURGE["delayed"], ("a", 1), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (counts._PURGE["ready"], {"queue": "a", "now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (
+            counts._PURGE["delayed"],
+            {"queue": "a", "now": 1},
+            "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)",
+        ),
     ],
 )
 def test_each_statement_is_served_by_its_index(

@@ -422,7 +422,7 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
     ended: list[str] = []
 
     def read() -> None:
-        with broker.ledger._one_moment():
+        with broker._open().snapshot():
             has_begun.set()
             time.sleep(0.7)
             ended.append("read")

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, Protocol
 
 import msgspec
@@ -35,6 +35,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
 
 if TYPE_CHECKING:
+    from dibs.brokers.gate import Gate
     from dibs.model.facts import Facts
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
@@ -47,6 +48,10 @@ PurgeState = Literal["ready", "delayed"]
 #: the request is stored; a worker carries it out, should the job not be over before. "over": it is done, dead or
 #: cancelled already. "unknown": there is no such job.
 CancelAnswer = Literal["cancelled", "requested", "over", "unknown"]
+
+#: For each call of a unique task that got no job of its own, the id of the job that does its work. None if there is
+#: no such call yet. If a broker merges later, its ledger leads from a call's id to that job.
+Merged = Mapping[str, str] | None
 
 
 class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
@@ -192,7 +197,7 @@ class Broker(Protocol):
         """Make these queues, where they don't exist. An existing one is used as it is."""
         ...
 
-    def send(self, messages: Sequence[Message]) -> None:
+    def send(self, messages: Sequence[Message]) -> Merged:
         """Hand messages over: when this returns, all of them are stored for good (P1).
 
         A message with `due` in the future is delayed until then. Queues that do not exist are made.
@@ -205,7 +210,7 @@ class Broker(Protocol):
         """
         ...
 
-    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
+    def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
         """Store messages in the caller's own database transaction, or raise `BadOption` if this broker cannot."""
         ...
 
@@ -307,6 +312,11 @@ class Broker(Protocol):
         """
         ...
 
+    @property
+    def gate(self) -> Gate:
+        """The unique and limited jobs, and the numbers of the limits."""
+        ...
+
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at what this broker stands on, and change nothing. What is wrong stands among the facts.
 
@@ -328,6 +338,13 @@ class Broker(Protocol):
 
 class Consumer(Protocol):
     """One owner's line to its queues. Used by one thread of one process."""
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.
+
+        A worker calls this before it receives, and only if its app has unique or limited tasks.
+        """
+        ...
 
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do. The owner waits on it always."""

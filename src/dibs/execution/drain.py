@@ -13,6 +13,7 @@ from threading import Event
 import msgspec
 
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
+from dibs.client.gating import Gating
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
@@ -30,16 +31,18 @@ _SILENCE, _PATIENCE = 0.1, 10.0
 _POLL = 0.002
 
 
-def drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks) -> list[Outcome]:
+def drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating) -> list[Outcome]:
     """Run the ready jobs of these queues and return their outcomes. See `Dibs.drain`."""
     stop = Event()
     if not _has_running_loop():
-        return _drain(broker, queues, runner, hooks, stop)
+        return _drain(broker, queues, runner, hooks, gating, stop=stop)
     gate: SimpleQueue[bool] = SimpleQueue()
     with ThreadPoolExecutor(1, thread_name_prefix="dibs-drain") as thread:
         try:
             # The pool does not wait for a thread whose start Ctrl-C interrupted, so no job may run before the gate.
-            outcomes = thread.submit(lambda: _drain(broker, queues, runner, hooks, stop) if gate.get() else [])
+            outcomes = thread.submit(
+                lambda: _drain(broker, queues, runner, hooks, gating, stop=stop) if gate.get() else []
+            )
             gate.put(True)
             while not outcomes.done():
                 time.sleep(_POLL)  # a wait for a lock misses a signal that comes just before it, or to another thread
@@ -57,9 +60,11 @@ def _has_running_loop() -> bool:
     return True
 
 
-def _drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, stop: Event) -> list[Outcome]:
+def _drain(
+    broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating, *, stop: Event
+) -> list[Outcome]:
     lifespan = Lifespan(hooks.on_start, hooks.on_stop)
-    consumer = broker.consume(queues, limit=1)
+    consumer = gating.consume(broker, queues, limit=1)
     context = copy_context()  # each job gets a copy, with the variables that the start hooks set
     try:
         with asyncio.Runner() as loop:
@@ -76,7 +81,7 @@ def _drain(broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, 
                     elif expected:  # the broker may still be storing them, and `close` waits for that
                         expected.clear()
                         consumer.close()
-                        consumer = broker.consume(queues, limit=1)
+                        consumer = gating.consume(broker, queues, limit=1)
                     else:
                         break
             finally:
@@ -105,6 +110,8 @@ def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery
             continue
         if received := consumer.receive(1):
             return received[0]
+        if not is_pushed and consumer.timeout() == 0 and time.monotonic() <= deadline:
+            continue  # it has not examined all waiting jobs yet
         if is_empty or time.monotonic() > deadline:
             return None
         # A delivery that was sent before the count arrives during one more wait.

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import Merged
 from dibs.current import CurrentJob
 from dibs.errors import BadArguments
 from dibs.model import codec
@@ -15,7 +16,7 @@ from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
 from dibs.model.message import Message
 
-Send = Callable[[Sequence[Message]], None]
+Send = Callable[[Sequence[Message]], Merged]
 
 
 class Around(NamedTuple):
@@ -31,7 +32,7 @@ class Integration(NamedTuple):
     #: Outside of the users' hooks, so that it sees their errors.
     around: Around
     #: Wraps the broker's `send`, for jobs and plain messages.
-    around_send: Callable[[Send, Sequence[Message]], None] | None = None
+    around_send: Callable[[Send, Sequence[Message]], Merged] | None = None
     #: Called in the run's context with an exception that makes the job a dead letter.
     on_failure: Callable[[CurrentJob, BaseException], None] | None = None
 

@@ -66,6 +66,9 @@ class Runner:
         task, body = loaded
         try:
             args, kwargs = task.signature.decode(message.body)
+            rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
+            if rule is not None and (keyed := rule.complete(message, (args, kwargs))) is not None:
+                return RetryIn(0.0, keyed)  # it must wait for the keys that its producer did not know
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:

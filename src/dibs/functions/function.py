@@ -116,6 +116,12 @@ class Signature:
             for name, position, default in places
         }
 
+    def select_all(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments of all parameters in a valid call, defaults included."""
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return bound.arguments
+
     def expect_one(self, kind: type) -> None:
         """Decode the first argument as `kind`, whatever the annotations say.
 

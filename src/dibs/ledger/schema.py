@@ -24,6 +24,29 @@ ADDITIONS = {
         ) STRICT""",
     "dibs_tags_of": "CREATE INDEX dibs_tags_of ON dibs_tags (job)",
     "dibs_tags_by_text": "CREATE INDEX dibs_tags_by_text ON dibs_tags (name, text)",
+    "dibs_waiting": """
+        CREATE TABLE dibs_waiting (          -- an index of the unique and limited jobs that wait
+            place      INTEGER PRIMARY KEY,  -- the job's seq
+            of_queue   TEXT NOT NULL,
+            rank       INTEGER NOT NULL,     -- its priority
+            unique_key TEXT,
+            not_before INTEGER NOT NULL,
+            deadline   INTEGER,              -- when it expires
+            line       TEXT                  -- NULL: not due; '': due; else the key that was full at the last claim
+        ) STRICT""",
+    "dibs_waiting_line": "CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank DESC)",
+    "dibs_waiting_due": "CREATE INDEX dibs_waiting_due ON dibs_waiting (of_queue, not_before) WHERE line IS NULL",
+    "dibs_waiting_deadline": """
+        CREATE INDEX dibs_waiting_deadline ON dibs_waiting (of_queue, deadline) WHERE deadline NOTNULL""",
+    "dibs_waiting_unique": "CREATE INDEX dibs_waiting_unique ON dibs_waiting (unique_key) WHERE unique_key NOTNULL",
+    "dibs_limits": """
+        CREATE TABLE dibs_limits (
+            namespace TEXT NOT NULL,
+            worker    INTEGER NOT NULL,  -- that declared it; the largest integer if it was set by hand
+            name      TEXT NOT NULL,
+            running   INTEGER NOT NULL,
+            PRIMARY KEY (namespace, worker, name)
+        ) STRICT, WITHOUT ROWID""",
 }
 
 #: The connection of `enqueue_in` is used through a cursor, which ignores the caller's row factory.

@@ -49,6 +49,12 @@ _CHECKED_AT_ONCE = 100
 #: The body of a job, for a query of dibs_jobs: its own, or the one that stands apart.
 BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
 
+#: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sqlite.gate`.
+PARKED = 32_503_680_000_000
+IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
+#: The time at which a job is really due.
+DUE = f"iif(due BETWEEN {PARKED} AND {2 * PARKED - 1}, nullif(due - {PARKED}, 0), due)"
+
 #: The headers that may be shown and searched.
 HEADERS = "iif(private, NULL, headers)"
 
@@ -78,7 +84,7 @@ class _Summary(msgspec.Struct, gc=False):
 
 
 _SUMMARIES = f"""
-SELECT {select_list(_Summary.__struct_fields__, error="ifnull(death_error, error)", headers=HEADERS)}
+SELECT {select_list(_Summary.__struct_fields__, error="ifnull(death_error, error)", headers=HEADERS, due=DUE)}
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
 """  # noqa: S608 -- of constants
 # Served by the primary key.
@@ -93,8 +99,8 @@ SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq 
 # Served by dibs_runs_of, and by the primary keys.
 _RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs WHERE job = ? ORDER BY rowid"
 _CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
-_FITS = """
-(:statuses IS NULL OR (1 << iif(state = 1 AND due <= :now, 0, state)) & :statuses)
+_FITS = f"""
+(:statuses IS NULL OR (1 << iif(state = 1 AND ifnull({DUE}, 0) <= :now, 0, state)) & :statuses)
 AND queue BETWEEN :low AND :high
 AND (:task IS NULL OR task = :task)
 AND (:reason IS NULL OR reason = :reason)

@@ -38,4 +38,4 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
         )
     broker.declare(ready.queues)
     queues = chosen or tuple(names)
-    return broker, broker.consume(queues, limit=max(options.slots, MOST) * options.executors), queues
+    return broker, ready.gating.consume(broker, queues, limit=max(options.slots, MOST) * options.executors), queues

@@ -77,6 +77,7 @@ class Executor:
                 queues=app.declared(),
                 tasks=sorted(app.tasks),
                 on_dead=app._hooks.on_dead,  # noqa: SLF001
+                gating=app._gating,  # noqa: SLF001
             )
         )
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 from dibs.brokers.contract import Queue
+from dibs.client.gating import Gating
 from dibs.ledger.life import Note
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
@@ -75,6 +76,7 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     #: Names of its tasks.
     tasks: list[str]
     on_dead: list[DeathHandler] = []
+    gating: Gating = msgspec.field(default_factory=Gating)
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -34,8 +34,8 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
                     "job is suspect after repeated redeliveries and will run alone job=%s task=%s queue=%s",
                     *fields[:3],
                 )
-        case RetryIn(message=again, run=None) if again.headers.keys() != message.headers.keys():
-            pass  # requeued only to store its tags
+        case RetryIn(message=again, run=None) if again.headers != message.headers:
+            pass  # requeued only to store its tags or keys
         case RetryIn(delay=delay, message=next_message):
             text = "job will be tried again delay=%.1fs job=%s task=%s queue=%s attempt=%d error=%s"
             error = next_message.error or ""

@@ -8,9 +8,10 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Generator, Sequence
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
+from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
+from dibs.brokers.memory.gate import MemoryGate, merge
 from dibs.brokers.memory.ledger import MemoryLedger
 from dibs.brokers.memory.store import Store
 from dibs.errors import BadOption, JobExists, MessageTooLarge
@@ -59,12 +60,17 @@ class MemoryBroker:
         """The record of jobs."""
         return self._ledger
 
+    @property
+    def gate(self) -> MemoryGate:
+        """The unique and limited jobs."""
+        return MemoryGate(self._store)
+
     def declare(self, queues: Sequence[Queue]) -> None:
         """Make these queues, where they don't exist."""
         with self._store.open() as store:
             store.queues.update(queue.name for queue in queues)
 
-    def send(self, messages: Sequence[Message]) -> None:
+    def send(self, messages: Sequence[Message]) -> Merged:
         """Hand messages over, all or none. See `Broker.send`."""
         for message in messages:
             if len(message.body) > _CAPABILITIES.body_bytes:
@@ -75,9 +81,15 @@ class MemoryBroker:
             taken = [message.id for message in messages if store.find(message.id)]
             if taken or len({message.id for message in messages}) < len(messages):
                 raise JobExists(f"Job ids already in use: {', '.join(taken) or 'twice in one call'}.", ids=taken)
+            merged = {}
             for message in messages:
-                store.add(Entry(message, next(store.numbers)))
+                entry = Entry(message, next(store.numbers))
+                if (job_id := merge(store, entry)) is None:
+                    store.add(entry)
+                else:
+                    merged[message.id] = job_id
         self._store.wake()
+        return merged or None
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 
+from dibs.brokers.gate import Turns
+from dibs.brokers.memory import gate
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
 from dibs.errors import DibsError, ReceiptLost
@@ -24,6 +27,8 @@ class MemoryConsumer:
         self.snapshot: Snapshot | None = None
         self._store = store
         self._held: dict[int, Entry] = {}
+        self._turns = Turns()
+        self._received_at = 0
         self._read_end, self._write_end = os.pipe()
         os.set_blocking(self._read_end, False)
         os.set_blocking(self._write_end, False)
@@ -38,6 +43,12 @@ class MemoryConsumer:
             if not self._is_closed:
                 os.write(self._write_end, b"j")
 
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """Declare the app's limits. See `Consumer.declare_limits`."""
+        with self._store.open() as store:
+            store.declared[self] = dict(limits)
+        self._store.wake()
+
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do."""
         return self._read_end
@@ -46,6 +57,7 @@ class MemoryConsumer:
         """Seconds until the next delayed message of these queues is due."""
         with self._store.open() as store:
             dues = [entry.message.due or 0 for entry in store.select_all(self.queues, "delayed")]
+            dues += [time for time in gate.expiries(store, self.queues) if time > self._received_at]
         return max(0.0, (min(dues) - now_ms()) / 1000) if dues else None
 
     def receive(self, limit: int) -> list[Delivery]:
@@ -57,12 +69,20 @@ class MemoryConsumer:
                 os.read(self._read_end, 65536)
             except BlockingIOError:
                 pass  # called because a slot fell free, not because there was news
-            ready = store.select_all(self.queues - store.paused, "ready")
-            chosen = sorted(ready, key=lambda entry: (-entry.message.priority, entry.seq))[:limit]
-            # Receipts are counted over all consumers: no other one's may fit.
-            taken = {next(store.numbers): entry for entry in chosen}
-            self._held |= taken
-            return [entry.begin(receipt) for receipt, entry in taken.items()]
+            queues, self._received_at = self.queues - store.paused, now_ms()
+            plain = [entry for entry in store.select_all(queues, "ready") if entry.keys is None]
+            plain.sort(key=lambda entry: -entry.message.priority)
+            return self._turns.take(
+                limit,
+                lambda room: self._hold(islice(gate.startable(store, queues), room)),
+                lambda room: self._hold(plain[:room]),
+            )
+
+    def _hold(self, entries: Iterable[Entry]) -> list[Delivery]:
+        # Receipts are counted over all consumers, so that no other consumer's receipt fits.
+        taken = {next(self._store.numbers): entry for entry in entries}
+        self._held |= taken
+        return [entry.begin(receipt) for receipt, entry in taken.items()]
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes. See `Consumer.settle`."""
@@ -115,6 +135,7 @@ class MemoryConsumer:
         self._is_closed = True
         with self._store.open() as store:
             store.consumers.discard(self)
+            store.declared.pop(self, None)
             for entry in self._held.values():
                 entry.let_go()
                 store.changed(entry)

@@ -20,6 +20,7 @@ from dibs.ledger.life import (
 )
 from dibs.ledger.statistics import PastRun
 from dibs.model.headers import user_headers
+from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import visible_tags
 from dibs.outcome import Cancelled, Dead, DeadLetter, Done, Outcome, Released, RetryIn, Run
@@ -30,6 +31,7 @@ class Entry:
 
     def __init__(self, message: Message, seq: int) -> None:
         self.message = message
+        self.keys = read_keys(message.headers)
         #: The place in the line.
         self.seq = seq
         #: The place in the order of being handed over, which never changes.
@@ -99,6 +101,7 @@ class Entry:
             case RetryIn(delay=delay, message=message):
                 due = now_ms() + int(delay * 1000)
                 self.message = msgspec.structs.replace(message, due=due if delay > 0 else None)
+                self.keys = read_keys(message.headers)
                 self.status, self.seq, self.returns = "delayed" if delay > 0 else "ready", seq, 0
             case Done(result=result, note=note):
                 self._end("done")

@@ -47,6 +47,9 @@ class Store:
         self.queues: set[str] = set()
         self.paused: set[str] = set()
         self.consumers: set[Member] = set()
+        #: The limits of each consumer, oldest declaration first, and those set by hand.
+        self.declared: dict[Member, dict[str, int]] = {}
+        self.overrides: dict[str, int] = {}
         self.numbers = itertools.count()
         self.tally = Tally()
         #: Reentrant: a signal handler or finalizer may enqueue at any moment. Loops over jobs therefore use copies.

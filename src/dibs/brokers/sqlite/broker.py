@@ -9,12 +9,13 @@ from collections.abc import Collection, Generator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
+from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
 from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.gate.report import SqliteGate
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
@@ -110,17 +111,18 @@ class SqliteBroker:
                 with opened.store.write(connection):
                     connection.executemany(ADD_QUEUE, missing)
 
-    def send(self, messages: Sequence[Message]) -> None:
+    def send(self, messages: Sequence[Message]) -> Merged:
         """Hand messages over, all or none: they are on disk when this returns. See `Broker.send`."""
         if not messages:
-            return
+            return None
         handover = self._to_handover(messages)
         if self._is_interrupted():
             self._send_aside(handover)
         else:
             self._open().commits.send(handover)
+        return handover.merged or None
 
-    def send_in(self, connection: object, messages: Sequence[Message]) -> None:
+    def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
         """Store messages in the caller's own transaction on the same file: they are jobs once he commits.
 
         Where no transaction is open one is begun, as the `sqlite3` module itself does before an INSERT. Idle
@@ -138,6 +140,7 @@ class SqliteBroker:
         elif not self._is_path_checked:
             self._check_path()
         foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
+        return handover.merged or None
 
     def consume(self, queues: Sequence[str], *, limit: int) -> SqliteConsumer:
         """Begin to receive from these queues."""
@@ -229,6 +232,11 @@ class SqliteBroker:
     def ledger(self) -> SqliteLedger:
         """The record of jobs: it stands in the same file."""
         return self._ledger
+
+    @property
+    def gate(self) -> SqliteGate:
+        """The unique and limited jobs."""
+        return SqliteGate(self._open, prefix=self._prefix)
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at the file and at what is around it. It can list its queues, so `queues` are not looked for."""

@@ -33,6 +33,9 @@ UPDATE dibs_jobs SET state = 5, started = NULL, ended = ?1, worker = NULL,
        note = iif(private, ?2, NULL), error = iif(private, NULL, error), body = iif(private, x'', body)
 WHERE id IN (SELECT job FROM dibs_cancels) AND +state IN (0, 1) AND keep > 0 RETURNING id
 """
+_UNINDEX = """
+DELETE FROM dibs_waiting WHERE place IN (SELECT seq FROM dibs_jobs WHERE id IN (SELECT job FROM dibs_cancels))
+"""
 # Behind _CANCEL.
 _EMPTY = """
 DELETE FROM dibs_bodies WHERE job IN (
@@ -84,6 +87,7 @@ def asked(connection: sqlite3.Connection) -> set[str]:
 
 def carry_out(connection: sqlite3.Connection) -> list[str]:
     """Cancel those that wait, and strike out every request whose job does not run. Returns the ids of the former."""
+    connection.execute(_UNINDEX)
     kept = [job_id for (job_id,) in connection.execute(_CANCEL, (now_ms(), PRIVATE_NOTE)).fetchall()]
     connection.execute(_EMPTY)
     forgotten = [job_id for (job_id,) in connection.execute(_FORGET).fetchall()]

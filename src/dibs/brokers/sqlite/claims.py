@@ -16,10 +16,13 @@ from typing import Any, NamedTuple, assert_never
 import msgspec
 
 from dibs.brokers.sqlite import cancels, rows
+from dibs.brokers.sqlite.gate import parking
 from dibs.ledger import forgetting, history
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, Note, body_note
 from dibs.ledger.schema import SCHEMA_VERSION, insert_into
+from dibs.ledger.tables import DUE
 from dibs.ledger.tally import Tally
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 
@@ -48,7 +51,8 @@ _all_but_seq = attrgetter(*(name for name in _Finished.__struct_fields__ if name
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, a look into each per queue.
 _PEEK = """
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 0 AND queue = value),
-       (SELECT min(due) FROM dibs_jobs WHERE state = 1 AND queue = value)
+       (SELECT min(due) FROM dibs_jobs WHERE state = 1 AND queue = value),
+       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value)
 FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
 """
 # Served by dibs_delayed, the longest due first.
@@ -66,16 +70,22 @@ ORDER BY priority DESC, seq LIMIT ?2
 """  # noqa: S608 -- of constants
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
-#: Both in one, with which a single job is had sooner, and a hundred later. Nothing is taken where the schema has
-#: changed, or a job is due that may go first. Newer SQLite would turn an EXISTS for the version into a join,
-#: and then sort all ready jobs.
+_HOLD_PARKED = f"""
+UPDATE dibs_jobs SET state = 2, receipt = ?, started = ?, due = {DUE} WHERE seq IN (SELECT value FROM json_each(?))
+RETURNING {_COLUMNS}
+"""  # noqa: S608
+#: `_READY` and `_HOLD` in one, which is faster for one job and slower for a hundred. It takes no job with keys, and
+#: nothing if the schema has changed or a job is due that may go first. Newer SQLite would turn an EXISTS for the
+#: version into a join, and then sort all ready jobs.
 CLAIM_ALONE = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
         AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
         AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
         AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
+        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2 AND line >= '')
     ORDER BY priority DESC, seq LIMIT ?3)
+AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
 RETURNING {_COLUMNS}
 """  # noqa: S608
 
@@ -146,6 +156,7 @@ class Glance(NamedTuple):
     has_ready: int
     #: When the first delayed job is due, in ms since 1970.
     due: int | None
+    has_parked: int
 
 
 def peek(connection: sqlite3.Connection, queues_json: str) -> list[Glance]:
@@ -165,6 +176,23 @@ def claim(connection: sqlite3.Connection, queue: str, *, name: str, receipt: int
         seqs = [seq for seq, _ in map(attrgetter("receipt"), deliveries)]
         connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
     return deliveries
+
+
+def hold_parked(
+    connection: sqlite3.Connection, seqs: Sequence[int], *, name: str, receipt: int, now: int
+) -> list[Delivery]:
+    """Take the parked jobs that the gate chose at `now`."""
+    returned = connection.execute(_HOLD_PARKED, (receipt, now, msgspec.json.encode(seqs).decode())).fetchall()
+    return to_deliveries(returned, name=name, receipt=receipt)
+
+
+def park_strays(connection: sqlite3.Connection, taken: list[Delivery]) -> list[Delivery]:
+    """Park the claimed jobs with keys, which an older version made ready. Return the others."""
+    if not (ids := parking.gated_ids([each.message for each in taken if each.message.headers])):
+        return taken
+    connection.executemany(_RELEASE, [each.receipt for each in taken if each.message.id in ids])
+    parking.park(connection, ids)
+    return [each for each in taken if each.message.id not in ids]
 
 
 def _read_ready(connection: sqlite3.Connection, queue: str, limit: int) -> list[Any]:
@@ -248,6 +276,8 @@ class _Records:
         #: The messages of `_again`, and those among them whose tags are not indexed yet.
         self._requeued: list[Message] = []
         self._retagged: list[Message] = []
+        #: The jobs that wait again, of which those with keys must be parked.
+        self._returning: list[Message] = []
         self._logs: list[tuple[str, str]] = []
         #: Ids of finished jobs with a large body that is not private.
         self._large: list[tuple[str]] = []
@@ -287,6 +317,8 @@ class _Records:
             rows.insert(connection, self._again)
             rows.store_bodies(connection, self._requeued)
             rows.store_tags(connection, self._retagged)
+        if self._returning:
+            parking.park(connection, parking.gated_ids(self._returning))
         self.begun = history.add(connection, self._tally)
         if self._runs:
             connection.executemany(_ADD_RUN, self._runs)
@@ -323,8 +355,10 @@ class _Records:
             case RetryIn(delay, message, run):
                 self._keep_log(delivery, run)
                 self._retry(delivery, delay, message, run)
+                self._returning.append(message)
             case Released():
                 self._released.append(delivery.receipt)
+                self._returning.append(delivery.message)
             case _:
                 assert_never(outcome)
 

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite import deadlocks, rows
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
+from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.wake import Board
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain, JobExists, UsageError
@@ -47,6 +48,7 @@ class Handover:
         "follower",
         "is_inserted",
         "is_over",
+        "merged",
         "messages",
         "new",
         "others",
@@ -68,6 +70,8 @@ class Handover:
         self.new = new
         #: Else all of them as `rows.to_row` did.
         self.others = others
+        #: See `Merged`.
+        self.merged: dict[str, str] = {}
         self.queues = queues
         self.size = size
         #: Its transaction was about to commit. Who stored it may have been interrupted then.
@@ -230,8 +234,9 @@ class Commits:
 
     def _has_committed(self, handover: Handover) -> bool:
         """Tell whether it is stored, though who did so was interrupted."""
+        stored = [job_id for job_id in handover.ids if job_id not in handover.merged]  # a merge can be repeated
         with self._store.read():
-            return self._connection.execute(_TAKEN, (json.dumps(handover.ids[:1]),)).fetchone() is not None
+            return self._connection.execute(_TAKEN, (json.dumps(stored[:1]),)).fetchone() is not None
 
     def _gather(self, mine: Handover) -> list[Handover]:
         """Take what waits. Where others were about a moment ago they are waited for: they come back just now."""
@@ -303,8 +308,10 @@ def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Hand
         else:
             for handover in alike:
                 rows.insert(connection, handover.others)
-                rows.store_bodies(connection, handover.messages)
-                rows.store_tags(connection, handover.messages)
+                handover.merged = parking.admit(connection, handover.messages)
+                stored = [message for message in handover.messages if message.id not in handover.merged]
+                rows.store_bodies(connection, stored)
+                rows.store_tags(connection, stored)
 
 
 def outcome_of(handover: Handover, path: Path, error: DibsError) -> DibsError:

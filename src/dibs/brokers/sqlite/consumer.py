@@ -5,21 +5,24 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
 
 from dibs.brokers.sqlite import cancels, claims
 from dibs.brokers.sqlite.depths import Depths
+from dibs.brokers.sqlite.gate import numbers, parking
+from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
-from dibs.brokers.sqlite.wake import Board, queue_mask
-from dibs.errors import BrokerError, DibsError, ReceiptLost
+from dibs.brokers.sqlite.wake import SLOTS, Board, queue_mask
+from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
 from dibs.ledger import forgetting, tags
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 
@@ -77,6 +80,7 @@ class SqliteConsumer:
         #: By receipt, what the owner has in his hands, and what of it he is to cancel.
         self._held: dict[claims.Receipt, Delivery] = {}
         self._asked: dict[claims.Receipt, Delivery] = {}
+        self._undeclared: dict[str, int] = {}
         self._next_pruning = 0.0
         #: Jobs that have ended since the last pruning, where that left some over.
         self._ended = 0
@@ -90,12 +94,20 @@ class SqliteConsumer:
         self.is_open = True
         with store.read():
             self._connection = store.connect(synchronous="NORMAL")
+        self._claimer = Claimer(self._connection, prefix)
         try:
+            self._index_parked()
             self._membership = Membership(store, self._connection, board, waiters, self._queues)
         except BrokerError:
             store.disconnect(self._connection)
             raise
         store.limit_waiting(self._connection, _PATIENCE)
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """Declare the app's limits. See `Consumer.declare_limits`."""
+        self._undeclared = dict(limits)
+        with suppress(BrokerBusy):  # the next claim tries again
+            self._declare()
 
     def fileno(self) -> int:
         """Readable when there may be something to do."""
@@ -142,7 +154,7 @@ class SqliteConsumer:
             is_told, got = True, self._claim(limit)
         self._has_room = len(got) < limit
         # What was got is begun before anything else is looked for.
-        self._is_unsure = self._has_room and not is_told
+        self._is_unsure = self._has_room and (not is_told or self._claimer.has_more)
         self._waits = self._has_room and is_told
         if not self._has_room:
             self._board.clear(slot)
@@ -158,8 +170,12 @@ class SqliteConsumer:
             lost = [delivery for delivery, _ in outcomes if not self._made(delivery)]
         if mine:
             name = self._membership.name
+            freed = len([each for each, _ in mine if KEYS in each.message.headers])
             with self._store.write(self._connection, size=_size(mine)):
                 recorded = claims.settle(self._connection, mine, prefix=self._prefix, worker=name)
+                blocked = parking.blocked_queues(self._connection) if freed else []
+            if blocked:  # a job has up to two keys, and the board may name this worker too
+                self._board.wake(blocked, 2 * freed + 1)
             lost += recorded.lost
             self._has_private_remains |= recorded.has_private
             if recorded.begun:
@@ -219,6 +235,20 @@ class SqliteConsumer:
         finally:
             self._store.disconnect(self._connection)
 
+    def _index_parked(self) -> None:
+        with self._store.read():
+            ids = parking.find_unindexed(self._connection, self._queues_json)
+        for first in range(0, len(ids), _PROMOTED_AT_ONCE):
+            with self._store.write(self._connection, size=_PROMOTED_AT_ONCE * 256):
+                parking.park(self._connection, ids[first : first + _PROMOTED_AT_ONCE])
+
+    def _declare(self) -> None:
+        with self._store.write(self._connection):
+            numbers.declare(self._connection, self._prefix, self._membership.id, self._undeclared)
+            blocked = parking.blocked_queues(self._connection)
+        self._undeclared = {}
+        self._board.wake(blocked, SLOTS)
+
     def _let_go(self, settled: claims.Settled) -> None:
         for delivery, _ in settled:
             self._held.pop(delivery.receipt, None)
@@ -264,14 +294,17 @@ class SqliteConsumer:
         self._swept = following
 
     def _claim(self, limit: int) -> list[Delivery]:
+        if self._undeclared:
+            self._declare()
         with self._store.read():
             glances = claims.peek(self._connection, self._queues_json)
-        now = now_ms()
+            now = now_ms()
+            times = self._claimer.look(glances, now)
         due = [glance.queue for glance in glances if glance.due is not None and glance.due <= now]
-        full = [glance.queue for glance in glances if glance.has_ready or glance.queue in due]
-        self._due = min(
-            (glance.due for glance in glances if glance.due is not None and glance.due > now), default=None
-        )
+        gated = self._claimer.promising
+        full = [each.queue for each in glances if each.has_ready or each.queue in due or each.queue in gated]
+        times += [glance.due for glance in glances if glance.due is not None and glance.due > now]
+        self._due = min(times, default=None)
         return self._take(full, limit, due) if full else []
 
     def _take_at_once(self, queue: str, limit: int) -> list[Delivery]:
@@ -302,8 +335,7 @@ class SqliteConsumer:
             share = -(-(limit - len(got)) // len(queues))
             for queue in list(queues):
                 room = min(share, limit - len(got))
-                name = queue.removeprefix(self._prefix)
-                taken = claims.claim(self._connection, queue, name=name, receipt=receipt, limit=room)
+                taken = self._claimer.claim(queue, receipt, room)
                 got += taken
                 if len(taken) < share:
                     queues.remove(queue)

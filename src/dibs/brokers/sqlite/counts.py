@@ -8,36 +8,46 @@ from collections import Counter
 
 from dibs.brokers.contract import PurgeState, QueueInfo
 from dibs.brokers.sqlite.dead import BATCH
+from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.ledger import forgetting
+from dibs.ledger.tables import PARKED
+from dibs.model.message import now_ms
+
+#: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready.
+WAITING: dict[PurgeState, tuple[str, ...]] = {
+    "ready": ("state = 0", f"state = 1 AND due BETWEEN {PARKED} AND {PARKED} + :now"),
+    "delayed": ("state = 1 AND due IS NULL", f"state = 1 AND due < {PARKED}", f"state = 1 AND due > {PARKED} + :now"),
+}
 
 NAMES = "SELECT name, paused FROM dibs_queues ORDER BY name"
 # Each is served by its state's own index alone, but for the few that are running. Queue by queue, as grouping takes
 # nearly twice as long.
-_READY = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 0 AND queue = name) FROM dibs_queues"
-_DELAYED = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = name) FROM dibs_queues"
+_COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
+_READY = f"SELECT name, {' + '.join(map(_COUNT.format, WAITING['ready']))} FROM dibs_queues"  # noqa: S608 -- of constants
+_DELAYED = f"SELECT name, {' + '.join(map(_COUNT.format, WAITING['delayed']))} FROM dibs_queues"  # noqa: S608
 _RUNNING = "SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 GROUP BY queue"
 _DEAD = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 3 AND queue = name) FROM dibs_queues"
 WORKERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers"
 
-# Served by the same indexes.
 _PURGE = {
-    "ready": """
-        DELETE FROM dibs_jobs WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ? LIMIT ?)
-        RETURNING id""",
-    "delayed": """
-        DELETE FROM dibs_jobs WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 1 AND queue = ? LIMIT ?)
-        RETURNING id""",
+    state: f"""
+        DELETE FROM dibs_jobs WHERE seq IN (
+            {" UNION ALL ".join(f"SELECT seq FROM dibs_jobs WHERE {part} AND queue = :queue" for part in parts)}
+            LIMIT {BATCH})
+        RETURNING seq, id"""  # noqa: S608
+    for state, parts in WAITING.items()
 }
 
 
 def queues(store: Store, connection: sqlite3.Connection, *, prefix: str) -> list[QueueInfo]:
     """Return all queues whose name begins with `prefix`, without it."""
     names = [(name, paused) for name, paused in connection.execute(NAMES) if name.startswith(prefix)]
+    now = {"now": now_ms()}
     ready, delayed, running, dead = (
-        dict(connection.execute(statement).fetchall()) for statement in (_READY, _DELAYED, _RUNNING, _DEAD)
+        dict(connection.execute(statement, now).fetchall()) for statement in (_READY, _DELAYED, _RUNNING, _DEAD)
     )
     consumers = _count_consumers(store, connection)
     return [
@@ -59,9 +69,10 @@ def purge(store: Store, connection: sqlite3.Connection, waiters: Waiters, queue:
     count = 0
     while True:
         with store.write(connection, size=BATCH * 512):
-            deleted = [job_id for (job_id,) in connection.execute(_PURGE[state], (queue, BATCH)).fetchall()]
-            forgetting.forget(connection, deleted)
-        waiters.wake(deleted)
+            deleted = dict(connection.execute(_PURGE[state], {"queue": queue, "now": now_ms()}).fetchall())
+            parking.unindex(connection, list(deleted))
+            forgetting.forget(connection, deleted.values())
+        waiters.wake(deleted.values())
         count += len(deleted)
         if len(deleted) < BATCH:
             return count

@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from dibs.brokers.sqlite import rows
+from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.store import Store
 from dibs.ledger import forgetting, tables, tags
 from dibs.model.selection import Selection
@@ -180,6 +181,7 @@ def _replay(connection: sqlite3.Connection, places: list[_Place]) -> int:
     connection.executemany(_KEEP_RUN, places)
     ids = [job_id for seq, job_id in places if connection.execute(_REPLAY, (seq, job_id)).rowcount]
     forgetting.forget_notes(connection, ids)
+    parking.park(connection, ids)
     return len(ids)
 
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -54,35 +53,35 @@ class SqliteLedger:
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return all that is known of a job. See `Ledger.job`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             found = tables.job(connection, id, prefix=self._prefix)
             return None if found is None else _with_workers(connection, [found])[0]
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             found = tables.find(connection, ids, prefix=self._prefix)
             return {info.id: info for info in _with_workers(connection, found)}
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the jobs that are meant, newest first. See `Ledger.jobs`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             page = tables.jobs(connection, selection, prefix=self._prefix, limit=limit, after=after)
             return msgspec.structs.replace(page, jobs=_with_workers(connection, page.jobs))
 
     def queues(self) -> frozenset[str]:
         """Return the names of the queues that it has heard of."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return tables.queues(connection, prefix=self._prefix)
 
     def tasks(self) -> frozenset[str]:
         """Return the names of the tasks that have recorded jobs."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return tables.tasks(connection, prefix=self._prefix)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return {
                 queue: min(times.values())
                 for queue in queues
@@ -91,7 +90,7 @@ class SqliteLedger:
 
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return tables.backlog(connection, prefix=self._prefix)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
@@ -104,7 +103,7 @@ class SqliteLedger:
     def workers(self) -> list[Snapshot]:
         """Return what each worker that is alive last said of itself. See `Ledger.workers`."""
         directory = self._open().store.directory
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             workers = [Worker(*row) for row in connection.execute(counts.WORKERS).fetchall()]
         found = []
         for worker in workers:
@@ -121,36 +120,23 @@ class SqliteLedger:
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return tables.endings(connection, ids, prefix=self._prefix)
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what was recorded by minute and queue. See `Ledger.minutes`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return history.minutes(connection, since, prefix=self._prefix)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return history.runs(connection, since, now=now_ms(), limit=limit, prefix=self._prefix)
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
-        with self._one_moment() as connection:
+        with self._open().snapshot() as connection:
             return history.failures(connection, limit=limit, prefix=self._prefix)
-
-    @contextmanager
-    def _one_moment(self) -> Iterator[sqlite3.Connection]:
-        """Lend a connection whose reads all see the file as it is at the first of them."""
-        opened = self._open()
-        with opened.connection() as connection, opened.store.read():
-            connection.execute("BEGIN")
-            try:
-                opened.store.in_transaction.add(connection)
-                yield connection
-            finally:
-                opened.store.in_transaction.discard(connection)
-                connection.execute("ROLLBACK")
 
 
 def _with_workers(connection: sqlite3.Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:

@@ -24,11 +24,12 @@ from typing import NamedTuple
 from dibs.brokers.sqlite import cancels
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.sqlite.commits import ADD_QUEUE
+from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.owner import make_directory, open_file
 from dibs.brokers.sqlite.ring import HAS_EPOLL, Ring
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
-from dibs.brokers.sqlite.wake import MEMBERS, Board, fifo_path, poke
+from dibs.brokers.sqlite.wake import MEMBERS, SLOTS, Board, fifo_path, poke
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.ledger.schema import insert_into
 from dibs.model.message import now_ms
@@ -66,7 +67,7 @@ WHERE state = 2 AND receipt BETWEEN ? AND ? AND started IS NOT NULL
 """
 _GIVE_BACK = """
 UPDATE dibs_jobs SET state = 0, receipt = NULL, started = NULL, returns = returns + ?
-WHERE state = 2 AND receipt BETWEEN ? AND ? RETURNING queue
+WHERE state = 2 AND receipt BETWEEN ? AND ? RETURNING id, queue
 """
 
 
@@ -153,9 +154,11 @@ class Membership:
         try:
             with self._store.write(self._connection):
                 queues, cancelled = _give_back(self._connection, self.id, returns=0)
+                blocked = parking.blocked_queues(self._connection)
                 self._connection.execute(_REMOVE, (self.id,))
             self._waiters.wake(cancelled)
             self._board.clear(self.slot)
+            self._board.wake(blocked, SLOTS)
             if queues:
                 self._board.wake(set(queues), len(queues))
             self._tell_predecessors(self.id)
@@ -261,8 +264,10 @@ class Membership:
             name = f"{worker.host}:{worker.pid}"
             self._connection.execute(_ADD_LOST_RUNS, (now_ms(), name, *receipts_of(worker.id)))
             queues, cancelled = _give_back(self._connection, worker.id, returns=1)
+            blocked = parking.blocked_queues(self._connection)
             self._board.clear(worker.slot)  # before the commit: from then on it may be another one's
         _remove_files(self._store.directory, worker.id)
+        self._board.wake(blocked, SLOTS)
         self._waiters.wake(cancelled)
         if queues:
             _LOG.warning(
@@ -350,7 +355,9 @@ def _give_back(connection: sqlite3.Connection, worker: int, *, returns: int) -> 
 
     Returns the queue of each job, and the ids of those that are cancelled.
     """
-    queues = [queue for (queue,) in connection.execute(_GIVE_BACK, (returns, *receipts_of(worker))).fetchall()]
+    held = dict(connection.execute(_GIVE_BACK, (returns, *receipts_of(worker))).fetchall())
+    parking.park(connection, list(held))
+    queues = list(held.values())
     return queues, cancels.carry_out(connection) if queues and cancels.asked(connection) else []
 
 

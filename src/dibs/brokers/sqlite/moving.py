@@ -20,7 +20,9 @@ from dibs.brokers.contract import QueueInfo
 from dibs.brokers.sqlite import cancels, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.consumer import SqliteConsumer
+from dibs.brokers.sqlite.counts import WAITING
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
+from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.owner import open_file
@@ -49,7 +51,9 @@ _NEXT = {
     state: f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
     for state, order in _ORDERS.items()
 }
-_COLUMNS = rows.columns(_Marked)
+#: Parked jobs that are due count as ready.
+_NEXT_PARKED = f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
+_COLUMNS = rows.columns(_Marked, due=tables.DUE)
 # Served by the primary key.
 _MARK = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ? << {_STATE_BITS} | state WHERE seq IN (SELECT value FROM json_each(?))
@@ -57,7 +61,7 @@ RETURNING {_COLUMNS}
 """  # noqa: S608 -- of constants
 _RELEASE = f"""
 UPDATE dibs_jobs SET state = receipt & 3, receipt = NULL
-WHERE seq IN (SELECT value FROM json_each(?)) AND +state = 2 AND +receipt < 1 << {CLAIM_BITS} RETURNING queue
+WHERE seq IN (SELECT value FROM json_each(?)) AND +state = 2 AND +receipt < 1 << {CLAIM_BITS} RETURNING id, queue
 """  # noqa: S608
 _LET_GO = f"""
 DELETE FROM dibs_jobs
@@ -213,11 +217,12 @@ class SqliteSource:
         opened = self._open()
         with opened.connection() as connection:
             with opened.store.read():
-                found = connection.execute(_NEXT[state], (stored, BATCH)).fetchall()
+                found = _find_next(connection, stored, state)
             if not found:
                 return []
             with opened.store.write(connection, size=len(found) * 256):
-                seqs = list(_fitting(connection.execute(_NEXT[state], (stored, BATCH))))
+                seqs = list(_fitting(_find_next(connection, stored, state)))
+                parking.unindex(connection, seqs)
                 marked = connection.execute(_MARK, (self.mark, json.dumps(seqs))).fetchall()
         by_place = {row.seq: row for row in starmap(_Marked, marked)}  # RETURNING promises no order
         return [self._piece(by_place[seq], is_doubtful=False) for seq in seqs]
@@ -228,10 +233,11 @@ class SqliteSource:
             return
         opened = self._open()
         with opened.connection() as connection, opened.store.write(connection, size=len(held) * 128):
-            queues = [queue for (queue,) in connection.execute(_RELEASE, (json.dumps(list(held)),)).fetchall()]
+            queues = dict(connection.execute(_RELEASE, (json.dumps(list(held)),)).fetchall())
+            parking.park(connection, list(queues))
             cancelled = cancels.carry_out(connection) if cancels.asked(connection) else []
         opened.waiters.wake(cancelled)
-        opened.board.wake(set(queues), len(queues))
+        opened.board.wake(queues.values(), len(queues))
 
     def _piece(self, row: _Marked, *, is_doubtful: bool) -> Piece:
         queue = row.queue.removeprefix(self._prefix)
@@ -312,6 +318,7 @@ class SqliteSink:
             rows.insert(connection, [row])
             rows.store_bodies(connection, [piece.message])
             rows.store_tags(connection, [piece.message])
+            parking.park(connection, parking.gated_ids([piece.message]))
         except FAULTS as error:
             if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CONSTRAINT_UNIQUE:
                 return f"A field has a wrong type or size: {error}."
@@ -332,6 +339,13 @@ class SqliteSink:
 
 def _in_seconds(time: int | None) -> int | None:
     return None if time is None else time // 1000
+
+
+def _find_next(connection: sqlite3.Connection, queue: str, state: MoveState) -> list[tuple[int, int]]:
+    found = connection.execute(_NEXT[state], (queue, BATCH)).fetchall()
+    if found or state != "ready":
+        return found
+    return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now_ms()}).fetchall()
 
 
 def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:

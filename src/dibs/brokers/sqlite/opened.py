@@ -50,6 +50,18 @@ class Opened:
         with self.store.lending:
             yield self._connection
 
+    @contextmanager
+    def snapshot(self) -> Iterator[sqlite3.Connection]:
+        """Lend a connection whose reads all see the file as it is at the first of them."""
+        with self.connection() as connection, self.store.read():
+            connection.execute("BEGIN")
+            try:
+                self.store.in_transaction.add(connection)
+                yield connection
+            finally:
+                self.store.in_transaction.discard(connection)
+                connection.execute("ROLLBACK")
+
     def erase_log(self) -> None:
         """Try once to erase deleted jobs from the WAL. If that fails, later writes overwrite them."""
         with suppress(BrokerError), self.connection() as connection:

@@ -104,9 +104,9 @@ _PACKER = msgspec.msgpack.Encoder()
 Alike = tuple[tuple[Any, ...], list[Any]]
 
 
-def columns(row: type[MessageRow]) -> str:
+def columns(row: type[MessageRow], **expressions: str) -> str:
     """Return the result columns from which this row class is built."""
-    return select_list(row.__struct_fields__, body=BODY)
+    return select_list(row.__struct_fields__, body=BODY, **expressions)
 
 
 def insert(connection: Database, jobs: Iterable[JobRow]) -> None:

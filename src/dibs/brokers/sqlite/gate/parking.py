@@ -15,7 +15,7 @@ from dibs.ledger.tables import DUE, IS_PARKED, PARKED
 from dibs.model.keys import KEYS, Keys, read_keys
 from dibs.model.message import Message, now_ms
 
-#: A job's header with the keys, for `decode_keys`. A blob ignores the text factory of `enqueue_in`'s connection.
+#: A job's header with the keys, for `decode_keys`.
 HEADER = f"""CAST(iif(json_valid(headers), json_extract(headers, '$."{KEYS}"'), NULL) AS BLOB)"""
 #: The jobs that hold their keys. Lower receipts belong to `dibs move`, and an expired job is only being buried.
 #: Served by dibs_running.
@@ -45,11 +45,11 @@ WHERE seq = ?
 """  # noqa: S608
 # Served by dibs_waiting_unique.
 _WAITING = f"""
-SELECT seq, CAST(id AS BLOB) FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
+SELECT seq, id FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
 WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1)
 ORDER BY max(not_before, ?2), seq LIMIT 1
 """  # noqa: S608
-_RUNNING = f"SELECT CAST(id AS BLOB), {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
+_RUNNING = f"SELECT id, {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
 # Served by dibs_waiting_line.
 _BLOCKED_QUEUES = """
 SELECT name FROM dibs_queues WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
@@ -78,7 +78,7 @@ def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
     gated = [(call, keys) for call in calls if call.headers and (keys := read_keys(call.headers))]
     park(connection, [call.id for call, keys in gated if not keys.unique])
     rows = connection.execute(_RUNNING).fetchall() if any(keys.skips for _, keys in gated) else []
-    running = {keys.unique: job_id.decode() for job_id, header in rows if (keys := decode_keys(header))}
+    running = {keys.unique: job_id for job_id, header in rows if (keys := decode_keys(header))}
     merged = {}
     for call, keys in gated:
         if not keys.unique:
@@ -97,7 +97,7 @@ def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | Non
     for seq, job_id in connection.execute(_WAITING, (keys.unique, now)).fetchall():
         connection.execute(_BRING_FORWARD, (max(0, call.due or 0), call.priority, call.expires, seq))
         connection.execute(_INDEX, (seq, keys.unique, "", now))
-        return str(job_id, "utf-8")
+        return str(job_id)
     return None
 
 
