@@ -10,12 +10,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from dibs.cli.jobs import _follow
-from dibs.ledger.life import JobInfo, JobSelection, Page
+from dibs.ledger.life import JobInfo, Page
 from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
 from tests.waiting import until
@@ -162,16 +161,14 @@ def test_a_follower_of_a_deep_backlog_sees_what_runs_and_is_told_that_it_is_not_
 ) -> None:
     oldest = JobInfo(id="oldest", task="t", queue="a", status="running", priority=4, attempt=1)
 
-    def look(selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
-        return Page([oldest], None) if selection.statuses == frozenset({"running"}) else Page([], "1", is_cut=True)
+    def jobs(status=None, **_):
+        return Page([oldest], None) if status == "running" else Page([], "1", is_cut=True)
 
-    ledger: Any = SimpleNamespace(jobs=look, missed=0, on_progress=None)
-    options = Namespace(states=None, queue=None, task=None, since=None, limit=50, json=False)
     pauses = iter([None, None])
     monkeypatch.setattr("time.sleep", lambda _: next(pauses))
 
     with pytest.raises(StopIteration):
-        _follow(ledger, Page([], None), options)
+        _follow(SimpleNamespace(jobs=jobs), Page([], None), {}, Namespace(json=False))
 
     said = capsys.readouterr()
     assert [line.split()[1:3] for line in said.out.splitlines()] == [["running", "oldest"]]

@@ -160,7 +160,7 @@ class Shop(DataSource):
             reason="failed",
             error=_ERROR,
             body=json.dumps(called).encode(),
-            tags={"order_id": "4711", "tenant": "acme"},
+            tags={"order_id": "8812", "tenant": "acme"},
             runs=runs,
             log=["INFO connecting to hooks.example.com:443", "WARNING no answer yet, waiting"],
         )

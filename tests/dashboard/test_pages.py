@@ -84,7 +84,7 @@ def test_the_overview_tells_what_failed_last_and_what_becomes_of_it(browser: Bro
         assert rows.first.get_attribute("data-key") == last
         for row, words in zip(
             rows.all_inner_texts(),
-            ("shop.early shop dead: crashed", "shop.again mail runs again", "dead: failed"),
+            ("shop.early shop dead: crashed", "shop.again mail will retry", "dead: failed"),
             strict=True,
         ):
             assert words in " ".join(row.split())
@@ -173,7 +173,7 @@ def test_jobs_are_found_by_a_part_of_their_tasks_name(browser: Browser, scene: S
     with served(scene.app) as dashboard, eye(browser) as tab:
         for word, tasks in (("Deliver", {"shop.deliver"}), ("shop.re", {"shop.report", "shop.resize"})):
             tab.open(dashboard.url)
-            tab.page.get_by_label("Job id or task").fill(word)
+            tab.page.get_by_label("Job id, task or tag=value").fill(word)
             tab.page.keyboard.press("Enter")
             tab.page.get_by_role("heading", name="Jobs").wait_for()
             if len(tasks) > 1:

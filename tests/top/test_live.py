@@ -140,7 +140,7 @@ def test_keys_cancel_what_runs_and_replay_what_is_dead(
     assert before is not None
     until(lambda: time.strftime("%H:%M:%S", time.gmtime()) != before[1])  # the next death must look different
     tmux.press("3", "r")
-    tmux.wait(r"Run tasks.fail .*\? y/n")
+    tmux.wait(r"Replay tasks.fail .*\? y/n")
     tmux.press("y")
     tmux.wait("replayed tasks.fail")
     tmux.wait_until(lambda screen: re.search(f"{before[1]}  dead   tasks.fail", screen) is None)

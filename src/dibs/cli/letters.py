@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, count, iso, pretty, text_of
 from dibs.client.terms import format_tags
-from dibs.model.headers import TAGS
+from dibs.model.headers import user_headers
 from dibs.model.raised import gist, raised_in
 from dibs.text.escaping import visible
 
@@ -44,9 +44,7 @@ def as_json(letter: DeadLetter) -> dict[str, Any]:
         "priority": message.priority,
         "content_type": message.content_type,
         "tags": letter.tags,
-        "headers": {}
-        if message.is_private
-        else {name: value for name, value in message.headers.items() if name != TAGS},
+        "headers": {} if message.is_private else user_headers(message.headers),
         "properties": message.properties,
         "error": letter.error,
         "body": text,
