@@ -270,6 +270,18 @@ def test_priority_decides_and_then_age(shop):
         shop.end(jobs[index])
 
 
+def test_priority_and_age_decide_across_queues(app):
+    runs = []
+    app.queue("other")
+    task = app.task(name="work", limit=API)(lambda number: runs.append(number))  # noqa: PLW0108
+    for number, (queue, priority) in enumerate([("default", 4)] * 2 + [("other", 4)] + [("other", 9)] * 2):
+        task.using(queue=queue, priority=priority).enqueue(number)
+
+    until(lambda: app.drain() is not None and len(runs) == 5)
+
+    assert runs == [3, 4, 0, 1, 2]
+
+
 def test_a_full_key_delays_no_other_job_on_any_worker(shop):
     first, *_ = shop.app.enqueue_many(shop.limited.prepare(7) for _ in range(100))
     shop.start(first)

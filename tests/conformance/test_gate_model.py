@@ -74,7 +74,7 @@ class Model:
         if self.shop.app.broker.capabilities.pushes_deliveries:
             got = [self.shop.start(job, on=consumer) for job in started]
         else:
-            got = consumer.receive(room)
+            got = consumer.receive(room) + consumer.receive(0)
         assert [each.message.id for each in got] == [job.id for job in started]
         for job, delivery in zip(started, got, strict=True):
             job.delivery = delivery

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done, Released
-from dibs.brokers.sqlite.gate import choosing
+from dibs.brokers.sqlite.gate import choosing, claimer
 from dibs.process.readable import is_readable
 from tests.conformance.gated import Shop
 from tests.waiting import until
@@ -92,6 +92,19 @@ def test_room_for_a_key_wakes_the_worker_of_another_queue(shop, change):
 
     assert other._board.is_woken(other._membership.slot)
     assert shop.start(waiting, on=other)
+
+
+def test_the_last_holder_leaves_a_key_to_an_older_job_of_an_idle_worker_for_a_moment(shop, monkeypatch):
+    monkeypatch.setattr(claimer, "_YIELD_MS", 3_600_000)
+    running, _, newer = (shop.limited.using(queue=queue).enqueue(7) for queue in ("default", "other", "default"))
+    shop.start(running)
+    assert shop.consume("other").receive(1) == []
+
+    shop.end(running)
+
+    assert shop.starts_nothing()
+    monkeypatch.undo()
+    assert shop.start(newer)
 
 
 def test_stale_rows_take_no_call_and_start_no_other_job(shop, sql):

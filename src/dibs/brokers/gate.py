@@ -2,8 +2,8 @@
 
 - A key is in use exactly while a consumer holds a job with that key. `receive` returns a gated job only if all its
   keys have room, whichever way it came. The exception is an expired job: it needs no keys, as the worker buries it.
-- Among the gated jobs of a queue that may start, priority decides, then age. They take turns with plain jobs and have
-  the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
+- Among the gated jobs that may start, priority decides, then age, across queues. They take turns with plain jobs and
+  have the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
@@ -113,19 +113,19 @@ class Turns:
     """Divides a consumer's room between gated and plain jobs, so that neither kind starves."""
 
     def __init__(self) -> None:
-        self._is_gated_next = True
+        self.is_gated_next = True
 
     def take(
         self, room: int, gated: Callable[[int], list[Delivery]], plain: Callable[[int], list[Delivery]]
     ) -> list[Delivery]:
         """Take half of `room` from each source, or more if the other one has too few."""
-        share = (room + self._is_gated_next) // 2
+        share = (room + self.is_gated_next) // 2
         first = gated(share) if share else []
         second = plain(room - len(first)) if len(first) < room else []
         if len(first) == share and (left := room - share - len(second)):
             first += gated(left)
         if first or second:
-            self._is_gated_next = len(first) <= len(second)
+            self.is_gated_next = len(first) <= len(second)
         return first + second
 
 

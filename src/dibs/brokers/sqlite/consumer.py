@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import time
@@ -70,7 +71,7 @@ class SqliteConsumer:
         self._queues_json = json.dumps(self._queues)
         self._mask = queue_mask(self._queues)
         self._depths = Depths(store)
-        self._claims = 0
+        self._claims = self._shares = 0
         self._has_room = True
         #: More may be ready, of which nobody tells: the owner is to look again before he waits.
         self._is_unsure = False
@@ -174,8 +175,9 @@ class SqliteConsumer:
             with self._store.write(self._connection, size=_size(mine)):
                 recorded = claims.settle(self._connection, mine, prefix=self._prefix, worker=name)
                 blocked = parking.blocked_queues(self._connection) if freed else []
-            if blocked:  # a job has up to two keys, and the board may name this worker too
-                self._board.wake(blocked, 2 * freed + 1)
+            if blocked:
+                self._claimer.yield_to(filter(self._board.has_idle_worker, set(blocked).difference(self._queues)))
+                self._board.wake(blocked, 2 * freed + 1)  # a job has up to two keys, and this worker may be idle too
             lost += recorded.lost
             self._has_private_remains |= recorded.has_private
             if recorded.begun:
@@ -301,11 +303,10 @@ class SqliteConsumer:
             now = now_ms()
             times = self._claimer.look(glances, now)
         due = [glance.queue for glance in glances if glance.due is not None and glance.due <= now]
-        gated = self._claimer.promising
-        full = [each.queue for each in glances if each.has_ready or each.queue in due or each.queue in gated]
+        full = [glance.queue for glance in glances if glance.has_ready or glance.queue in due]
         times += [glance.due for glance in glances if glance.due is not None and glance.due > now]
         self._due = min(times, default=None)
-        return self._take(full, limit, due) if full else []
+        return self._take(full, limit, due) if full or self._claimer.queues else []
 
     def _take_at_once(self, queue: str, limit: int) -> list[Delivery]:
         """Take what a producer has woken this worker for, by one call into SQLite; nothing if there is more to it."""
@@ -321,21 +322,24 @@ class SqliteConsumer:
         with self._store.write(self._connection, size=limit * 256):
             for queue in due:
                 claims.promote(self._connection, queue, now_ms(), limit=max(limit, _PROMOTED_AT_ONCE))
-            got = self._share(queues, limit)
+            receipt = self._new_receipt()
+            plain = functools.partial(self._share, queues, receipt) if queues else None
+            got = self._claimer.claim(limit, receipt, plain)
         self._held |= {each.receipt: each for each in got}
         return got
 
-    def _share(self, queues: list[str], limit: int) -> list[Delivery]:
+    def _share(self, queues: list[str], receipt: int, limit: int) -> list[Delivery]:
         """Take from each of these queues as much as from the others, as far as they have it."""
-        receipt = self._new_receipt()
-        start = self._claims % len(queues)
+        self._shares += 1
+        start = self._shares % len(queues)
         queues = queues[start:] + queues[:start]
         got: list[Delivery] = []
         while queues and len(got) < limit:
             share = -(-(limit - len(got)) // len(queues))
             for queue in list(queues):
                 room = min(share, limit - len(got))
-                taken = self._claimer.claim(queue, receipt, room)
+                name = queue.removeprefix(self._prefix)
+                taken = claims.claim(self._connection, queue, name=name, receipt=receipt, limit=room)
                 got += taken
                 if len(taken) < share:
                     queues.remove(queue)

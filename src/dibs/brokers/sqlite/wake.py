@@ -101,6 +101,11 @@ class Board:
         """Tell whether the worker of this slot waits, and nobody has woken it since it wrote so."""
         return slot < SLOTS and self._words[slot] != 0
 
+    def has_idle_worker(self, queue: str) -> bool:
+        """Tell whether any worker waits for jobs of this queue."""
+        mask, workers = queue_mask([queue]), self._words[:SLOTS].tolist()
+        return any(worker and self._words[SLOTS + slot] & mask == mask for slot, worker in enumerate(workers))
+
     def is_woken(self, slot: int) -> bool:
         """Tell whether the worker of this slot, which wrote that it waits, was woken since."""
         return slot < SLOTS and self._words[slot] == 0

@@ -1,15 +1,17 @@
-"""A consumer's claims from one queue at a time, in which parked and plain jobs take turns."""
+"""A consumer's claims of parked jobs, which take turns with its claims of plain jobs."""
 
 from __future__ import annotations
 
-import functools
 import sqlite3
-from collections import defaultdict
+from collections.abc import Callable, Iterable
 
 from dibs.brokers.gate import Turns
 from dibs.brokers.sqlite import claims
 from dibs.brokers.sqlite.gate import choosing
 from dibs.model.message import Delivery, now_ms
+
+#: How long an idle worker of another queue has to claim a key that was freed here.
+_YIELD_MS = 50
 
 
 class Claimer:
@@ -18,52 +20,61 @@ class Claimer:
     def __init__(self, connection: sqlite3.Connection, prefix: str) -> None:
         self._connection = connection
         self._prefix = prefix
-        self._turns = defaultdict[str, Turns](Turns)
-        #: The queues whose parked jobs are worth a write transaction, each with whether it may have plain jobs too.
-        self.promising: dict[str, bool] = {}
-        #: The queues whose last claim got all the parked jobs that it wanted.
-        self._flowing: set[str] = set()
+        self._turns = Turns()
+        #: The queues with parked jobs, if a write transaction is worthwhile.
+        self.queues: list[str] = []
+        #: The last claim got all the parked jobs that it wanted.
+        self._is_flowing = False
         #: The last claim left work undone, so the next one must follow at once.
         self.has_more = False
+        #: See `yield_to`. Each queue has the time at which it was named.
+        self._rivals: dict[str, int] = {}
+
+    def yield_to(self, queues: Iterable[str]) -> None:
+        """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
+        self._rivals |= dict.fromkeys(queues, now_ms())
 
     def look(self, glances: list[claims.Glance], now: int) -> list[int]:
-        """Find the promising queues by reading. Return the future times at which a parked job is due or expires."""
-        self.promising, self.has_more, times = {}, False, []
-        for queue, has_ready, due, has_parked in glances:
-            if not has_parked:
-                continue
-            time = choosing.next_time(self._connection, queue)
-            if is_time := time is not None and time <= now:
-                self.has_more = True  # the time after this one is still unknown
-            elif time is not None:
-                times.append(time)
-            if is_time or queue in self._flowing or choosing.has_candidates(self._connection, queue, self._prefix):
-                self.promising[queue] = bool(has_ready) or (due is not None and due <= now)
-        return times
+        """Set `queues` by reading, and return the future times at which to look again."""
+        self.queues, self.has_more = [glance.queue for glance in glances if glance.has_parked], False
+        if not self.queues:
+            return []
+        self._rivals = {queue: since for queue, since in self._rivals.items() if since <= now < since + _YIELD_MS}
+        times = [time for queue in self.queues for time in choosing.next_times(self._connection, queue)]
+        self.has_more = any(time <= now for time in times)  # the time after that one is still unknown
+        if not (
+            self.has_more or self._is_flowing or choosing.has_candidates(self._connection, self.queues, self._prefix)
+        ):
+            self.queues = []
+        return [time for time in times if time > now] + [since + _YIELD_MS for since in self._rivals.values()]
 
-    def claim(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
-        """Take at most `limit` jobs."""
-        if queue not in self.promising:
-            self._turns.pop(queue, None)
-            return self._claim_plain(queue, receipt, limit)
-        parked = functools.partial(self._claim_parked, queue, receipt)
-        if limit > 1 and not self.promising[queue]:
-            return parked(limit)
-        return self._turns[queue].take(limit, parked, functools.partial(self._claim_plain, queue, receipt))
+    def claim(self, limit: int, receipt: int, claim_plain: Callable[[int], list[Delivery]] | None) -> list[Delivery]:
+        """Take at most `limit` jobs. `claim_plain` is None if no plain job is ready."""
+        if claim_plain is None:
+            return self._claim_parked(limit, receipt)
+        if not self.queues:
+            self._turns.is_gated_next = True
+            return self._without_strays(claim_plain(limit))
+        return self._turns.take(
+            limit,
+            lambda room: self._claim_parked(room, receipt),
+            lambda room: self._without_strays(claim_plain(room)),
+        )
 
-    def _claim_plain(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
-        name = queue.removeprefix(self._prefix)
-        taken = claims.claim(self._connection, queue, name=name, receipt=receipt, limit=limit)
+    def _without_strays(self, taken: list[Delivery]) -> list[Delivery]:
         plain = claims.park_strays(self._connection, taken)
         self.has_more |= len(plain) < len(taken)
         return plain
 
-    def _claim_parked(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
-        name, now = queue.removeprefix(self._prefix), now_ms()
-        seqs, is_cut = choosing.choose(self._connection, queue, self._prefix, limit=limit, now=now)
-        self.has_more |= is_cut
-        if len(seqs) == limit:
-            self._flowing.add(queue)
-        else:
-            self._flowing.discard(queue)
-        return claims.hold_parked(self._connection, seqs, name=name, receipt=receipt, now=now) if seqs else []
+    def _claim_parked(self, limit: int, receipt: int) -> list[Delivery]:
+        now = now_ms()
+        choice = choosing.choose(
+            self._connection, self.queues, self._prefix, rivals=self._rivals, limit=limit, now=now
+        )
+        got = []
+        for queue, seqs in choice.seqs.items():
+            name = queue.removeprefix(self._prefix)
+            got += claims.hold_parked(self._connection, seqs, name=name, receipt=receipt, now=now)
+        self.has_more |= choice.is_cut
+        self._is_flowing = len(got) == limit
+        return got
