@@ -63,6 +63,8 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     tasks: list[str]
     #: The tasks among them with jobs that arrived without keys, from an older producer or another language.
     late_tasks: list[str]
+    #: When the oldest waiting job became due, in ms since 1970.
+    waiting_since: int | None = None
 
 
 class GateReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,6 +74,8 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
     limits: list[LimitInfo]
     #: By queue, the due jobs that have a full key. `QueueInfo.ready` includes them.
     blocked: dict[str, int] = {}
+    #: By queue, when the oldest job that only waits for a worker became due. `Ledger.ready_since` has no gated jobs.
+    ready_since: dict[str, int] = {}
     #: Gated jobs that are missing from these numbers (RabbitMQ): no worker runs, or the owner is full.
     unread: int = 0
     #: The owner holds as many jobs or bytes as it can (RabbitMQ).
@@ -139,6 +143,8 @@ class Group(msgspec.Struct, frozen=True, gc=False):
     #: The id of one of the jobs.
     id: str
     count: int = 1
+    #: When the oldest of them became due, in ms since 1970; 0 if that is unknown.
+    since: int = 0
 
 
 def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides: Mapping[str, int]) -> GateReport:
@@ -155,11 +161,14 @@ def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides:
         if group.status == "ready":
             due.append(group)
     blocked: defaultdict[str, int] = defaultdict(int)
+    ready_since: dict[str, int] = {}
     for group in due:
         if any(used[key] >= most for key, most in group.keys.capacities(numbers).items()):
             blocked[group.queue] += group.count
+        elif group.since:
+            ready_since[group.queue] = min(group.since, ready_since.get(group.queue, group.since))
     limits = [_sum_up(kind, name, by_name[kind, name], declared, overrides) for kind, name in sorted(by_name)]
-    return GateReport(limits=limits, blocked=dict(blocked))
+    return GateReport(limits=limits, blocked=dict(blocked), ready_since=ready_since)
 
 
 def find_blockers(job: Group, running: Iterable[Group], numbers: Mapping[str, int]) -> list[Blocker]:
@@ -212,6 +221,7 @@ def _sum_up(
         queues=sorted({group.queue for group in groups}),
         tasks=sorted({group.task for group in groups}),
         late_tasks=sorted({group.task for group in groups if group.keys.is_late}),
+        waiting_since=min((each.since for each in groups if each.status == "ready" and each.since), default=None),
     )
 
 

@@ -102,6 +102,8 @@ def _groups(entries: Iterable[Entry]) -> Iterator[Group]:
     for entry in entries:
         match entry.status:
             case "delayed" | "ready" | "running" as status if entry.keys is not None:
-                yield Group(entry.keys, entry.message.task or "", entry.message.queue, status, entry.message.id)
+                message = entry.message
+                since = max(message.enqueued or 0, message.due or 0)
+                yield Group(entry.keys, message.task or "", message.queue, status, message.id, since=since)
             case _:
                 continue

@@ -71,7 +71,7 @@ class MemoryLedger:
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
         with self._store.open() as store:
-            ready = [entry.message for entry in store.every() if entry.status == "ready"]
+            ready = [entry.message for entry in store.every() if entry.status == "ready" and entry.keys is None]
         times = sorted(((max(each.enqueued or 0, each.due or 0), each.queue) for each in ready), reverse=True)
         return {queue: since for since, queue in times if since and queue in queues}
 

@@ -20,7 +20,10 @@ iif(state = 2, 'running', iif(due <= {PARKED} + :now, 'ready', 'delayed')), id
 """
 _RUNNING = f"SELECT {_COLUMNS} FROM {HOLDERS} AND {_IS_OURS}"  # noqa: S608 -- of constants
 # Served by dibs_delayed.
-_WAITING = f"SELECT {_COLUMNS}, count(*) FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS} GROUP BY 1, 2, 3, 4"  # noqa: S608
+_WAITING = f"""
+SELECT {_COLUMNS}, count(*), min(max(ifnull(enqueued, 0), due - {PARKED}))
+FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS} GROUP BY 1, 2, 3, 4
+"""  # noqa: S608
 # Served by the index of the ids.
 _ONE = f"SELECT {_COLUMNS} FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_IS_OURS}"  # noqa: S608
 
