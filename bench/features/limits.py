@@ -75,10 +75,13 @@ def measure_speed(store: Store, scale: int) -> None:
         print(f"{store.value}, end to next start: {handover_ms(200 // scale):.1f} ms (target {handover_target})")
         usual, alone = drain_rate("plain", count // scale), drain_rate("limited", count // scale)
         print(f"{store.value}, drain: {alone:,.0f} jobs/s, {alone / usual:.2f} of plain (target {drain_target})")
+        serial.enqueue(3600)  # it takes a slot in both of the following drains
+        alone = drain_rate("limited", count // scale)
         for _ in range(BACKLOG // scale // BATCH):
             app.enqueue_many(serial.prepare(3600) for _ in range(BATCH))
+        limited.enqueue(-1).result(PATIENCE)
         ratio = drain_rate("limited", count // scale) / alone
-        print(f"{store.value}, beside {BACKLOG // scale:,} jobs of one key: {ratio:.2f} of that rate (target 0.8)")
+        print(f"{store.value}, beside {BACKLOG // scale:,} jobs of one key: {ratio:.2f} of their rate (target 0.8)")
 
 
 def measure_growth(store: Store, keys: int) -> None:
