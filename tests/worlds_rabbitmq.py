@@ -115,11 +115,11 @@ class RabbitWorld:
 def break_channel(consumer: Consumer) -> None:
     """Have the server close the consumer's channel, as it does when a delivery times out."""
     assert isinstance(consumer, RabbitConsumer)
-    intake = consumer._intake
+    receiver = consumer._receiver
 
     def acknowledge_what_is_not_there() -> None:
-        for lane in intake.holds.lanes:
-            if not lane.is_lease and lane.channel.is_open:
-                lane.channel.raw.basic_ack(10**6)
+        for session in receiver.settlement.sessions:
+            if not session.is_lease and session.channel.is_open:
+                session.channel.raw.basic_ack(10**6)
 
-    intake.link.post(acknowledge_what_is_not_there)
+    receiver.link.post(acknowledge_what_is_not_there)

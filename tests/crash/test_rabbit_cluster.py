@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.queues.batch import flight_of
+from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
 from tests.crash.conftest import Stage
@@ -84,7 +84,7 @@ def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
     broker = stage.app.broker
     for queue in ("plain", "left"):
         with pytest.raises(BrokerError):
-            broker._producer().hand_over(flight_of([job(queue, b"early")], broker._names), timeout=2.0)
+            broker._producer().publish(batch_of([job(queue, b"early")], broker._names), timeout=2.0)
     stage.enqueue("work", "second")
     stage.app.get_task("tests.crash.tasks.work").using(delay=0.2).enqueue("delayed")
 

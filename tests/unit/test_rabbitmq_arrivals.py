@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.deliveries import Arrival, Arrivals
-from dibs.brokers.rabbitmq.amqp.frames import Sieve
+from dibs.brokers.rabbitmq.amqp.deliveries import DeliveryReader, RawDelivery
+from dibs.brokers.rabbitmq.amqp.frames import FrameFilter
 
 CONSUMED, OTHER = 1, 2
 PROPERTIES = b"\x08\x00\x04dibs"
@@ -20,13 +20,13 @@ class Line:
     """A connection and its channel CONSUMED, as far as arrivals know them."""
 
     def __init__(self) -> None:
-        self.sieve: Callable[[bytes], bytes] | None = None
+        self.frame_filter: Callable[[bytes], bytes] | None = None
         self.connection = self.raw = self
         self.channel_number = CONSUMED
         self.rejected: list[int] = []
         self.on_close: list[Callable[[object], None]] = []
-        self.batches: list[list[Arrival]] = []
-        self.arrivals = Arrivals(cast("Channel", self), self.batches.append)
+        self.batches: list[list[RawDelivery]] = []
+        self.arrivals = DeliveryReader(cast("Channel", self), self.batches.append)
 
     def take_received(self) -> bytes:
         return b""
@@ -38,8 +38,8 @@ class Line:
         self.rejected.append(tag)
 
     def feed(self, data: bytes) -> bytes:
-        assert isinstance(self.sieve, Sieve)
-        return self.sieve(data)
+        assert isinstance(self.frame_filter, FrameFilter)
+        return self.frame_filter(data)
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_a_delivery_says_how_it_came(line: Line) -> None:
     line.feed(delivery(300, b"bo", b"dy", flags=1) + delivery(301))
 
     assert line.batches == [
-        [Arrival("a", 7, 300, True, PROPERTIES, b"body"), Arrival("a", 7, 301, False, PROPERTIES, b"")]
+        [RawDelivery("a", 7, 300, True, PROPERTIES, b"body"), RawDelivery("a", 7, 301, False, PROPERTIES, b"")]
     ]
 
 
@@ -94,9 +94,7 @@ def test_what_comes_by_a_subscription_that_has_ended_is_known(line: Line) -> Non
     line.feed(delivery(1, b"old") + delivery(2, b"new", consumer=b"a-2"))
 
     assert not line.rejected
-    assert [[(arrival.subscription, arrival.tag) for arrival in batch] for batch in line.batches] == [
-        [(7, 1), (8, 2)]
-    ]
+    assert [[(arrival.generation, arrival.tag) for arrival in batch] for batch in line.batches] == [[(7, 1), (8, 2)]]
 
 
 def test_what_comes_by_a_subscription_of_long_ago_is_given_back(line: Line) -> None:
@@ -107,7 +105,7 @@ def test_what_comes_by_a_subscription_of_long_ago_is_given_back(line: Line) -> N
     line.feed(delivery(1, b"old", consumer=b"b-0") + delivery(2, b"old", consumer=b"b-4999"))
 
     assert line.rejected == [1]
-    assert [[(arrival.subscription, arrival.tag) for arrival in batch] for batch in line.batches] == [[(4999, 2)]]
+    assert [[(arrival.generation, arrival.tag) for arrival in batch] for batch in line.batches] == [[(4999, 2)]]
     assert len(line.arrivals._ways) < 2000
 
 
@@ -119,4 +117,4 @@ def test_a_closed_channel_is_no_longer_listened_to(line: Line) -> None:
 
     assert left == delivery(1, b"body")
     assert line.batches == []
-    assert line.sieve is None
+    assert line.frame_filter is None

@@ -15,11 +15,11 @@ from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.settlement import Holds
+from dibs.brokers.rabbitmq.queues.settlement import Settlement
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.proxy import Proxy
@@ -82,7 +82,7 @@ def test_subscriptions_that_are_asked_for_together_add_up(world: RabbitWorld) ->
     consumer = broker.consume(["a"], limit=10)
     consumer.receive(2)
     consumer.receive(3)
-    until(lambda: sum(consumer._intake._feeds["a"]._consumers.values()) == 3)
+    until(lambda: sum(consumer._receiver._subscriptions["a"]._consumers.values()) == 3)
 
     broker.send([job("a") for _ in range(3)])
 
@@ -92,8 +92,8 @@ def test_subscriptions_that_are_asked_for_together_add_up(world: RabbitWorld) ->
 def subscriptions(consumer: Consumer) -> set[str]:
     """Return those that the server has agreed to and not ended."""
     assert isinstance(consumer, RabbitConsumer)
-    lane = consumer._intake._feeds["a"].lane
-    return set() if lane is None else set(lane.channel.raw.consumer_tags)
+    session = consumer._receiver._subscriptions["a"].session
+    return set() if session is None else set(session.channel.raw.consumer_tags)
 
 
 def test_a_worker_that_gave_back_takes_jobs_again_when_a_slot_falls_free(world: RabbitWorld) -> None:
@@ -115,11 +115,11 @@ def test_an_owner_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch:
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    intake, ring = consumer._intake, Mailbox._wake
+    receiver, ring = consumer._receiver, Mailbox._wake
     rung: list[tuple[int, int]] = []
 
     def noted(mailbox: Mailbox) -> None:
-        rung.append((len(intake.mailbox._arrived), intake.capacity))
+        rung.append((len(receiver.mailbox._arrived), receiver.capacity))
         ring(mailbox)
 
     monkeypatch.setattr(Mailbox, "_wake", noted)
@@ -135,7 +135,7 @@ def test_an_owner_is_woken_when_it_released_something(world: RabbitWorld, monkey
     consumer = broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
     consumer.receive(0)
-    monkeypatch.setattr(Holds, "settle", lambda *_: None)  # so that it does not come back, which wakes too
+    monkeypatch.setattr(Settlement, "settle", lambda *_: None)  # so that it does not come back, which wakes too
 
     consumer.settle([(delivery, Released())])
 
@@ -162,13 +162,13 @@ def test_settling_in_order_takes_one_acknowledgement(world: RabbitWorld, monkeyp
     consumer = broker.consume(["a"], limit=100)
     got = receive(consumer, 100)
     acks: list[int] = []
-    ack_frame = fields.ack_frame
+    ack_frame = codec.ack_frame
 
     def counted(channel: int, tag: int, *, is_multiple: bool = False) -> bytes:
         acks.append(tag)
         return ack_frame(channel, tag, is_multiple=is_multiple)
 
-    monkeypatch.setattr(fields, "ack_frame", counted)
+    monkeypatch.setattr(codec, "ack_frame", counted)
 
     consumer.settle([(delivery, Done()) for delivery in got])
     consumer.close()
@@ -323,17 +323,17 @@ def test_an_outcome_that_can_not_be_stored_leaves_the_job_in_its_queue(world: Ra
 def test_channels_that_are_opened_anew_leave_none_behind(world: RabbitWorld) -> None:
     consumer = world.open().consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    intake = consumer._intake
-    until(lambda: intake.roll is not None and intake.roll._counting is not None)
+    receiver = consumer._receiver
+    until(lambda: receiver.roll is not None and receiver.roll._counting is not None)
     receive_nothing(consumer)
-    connection = intake.link._connection
+    connection = receiver.link._connection
     assert connection is not None
     before = len(connection._channels)
 
     for _ in range(3):
-        lane = intake._feeds["a"].lane
+        session = receiver._subscriptions["a"].session
         break_channel(consumer)
-        until(lambda: intake._feeds["a"].lane not in {lane, None})  # noqa: B023 -- waited for
+        until(lambda: receiver._subscriptions["a"].session not in {session, None})  # noqa: B023 -- waited for
     receive_nothing(consumer)
 
     until(lambda: len(connection._channels) <= before)
@@ -347,11 +347,11 @@ def test_closing_hides_no_fault_of_what_it_waits_for(world: RabbitWorld, monkeyp
     async def fail(connection: Connection) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(consumer._intake, "finish", fail)
+    monkeypatch.setattr(consumer._receiver, "finish", fail)
 
     with pytest.raises(ZeroDivisionError):
         consumer.close()
-    consumer._intake.link.close()
+    consumer._receiver.link.close()
 
 
 def test_a_closed_consumer_says_so(world: RabbitWorld) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue
-from dibs.brokers.rabbitmq.admin.deadscan import Walk
+from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy
 from dibs.model.selection import EVERY, Selection
@@ -98,17 +98,17 @@ def test_one_that_is_killed_while_it_changes_loses_nothing(world: RabbitWorld, v
     broker = open_empty(world)
     ids = lay(world, 3000)
     script = (
-        "from dibs.brokers.rabbitmq.admin.deadscan import Walk\n"
+        "from dibs.brokers.rabbitmq.admin.deadscan import DeadScan\n"
         "from dibs.model.selection import Selection\n"
         f"broker = connect({world.url!r}, namespace={world.namespace!r})\n"
-        "delete, count = Walk.delete, []\n"
+        "delete, count = DeadScan.delete, []\n"
         "def deadly(self, holds):\n"
         "    count.append(1)\n"
         f"    if len(count) < 3 or {moment!r} == 'behind':\n"
         "        delete(self, holds)\n"
         "    if len(count) == 3:\n"
         "        os.kill(os.getpid(), signal.SIGKILL)\n"
-        "Walk.delete = deadly\n"
+        "DeadScan.delete = deadly\n"
         f"broker.{verb}('a', Selection(reason='failed'))\n"
     )
 
@@ -266,7 +266,9 @@ def test_a_walk_holds_few_of_large_letters(world: RabbitWorld, monkeypatch: pyte
     broker = open_empty(world)
     ids = lay(world, 400)
 
-    with Walk("a", Names(world.namespace), parse(world.url), deletes=False, may_declare=True, timeout=20.0) as walk:
+    with DeadScan(
+        "a", Names(world.namespace), parse(world.url), deletes=False, may_declare=True, timeout=20.0
+    ) as walk:
         sizes = [len(batch) for batch in walk.batches()]
 
     assert max(sizes[1:]) <= 40

@@ -4,8 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.queues import receiver as intake
-from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.brokers.rabbitmq.queues import receiver, subscription
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done
 from tests.waiting import job, receive, until
@@ -20,22 +19,22 @@ def world(rabbit_node):
 
 @pytest.mark.parametrize("cause", ["waits for its turn", "has a new channel"])
 def test_a_queue_is_served_while_others_fill_every_free_slot(world, monkeypatch, cause):
-    monkeypatch.setattr(feed, "_BACKOFF", Backoff(first=0.01, limit=8))
+    monkeypatch.setattr(subscription, "_BACKOFF", Backoff(first=0.01, limit=8))
     broker = world.open()
     broker.send([job("first")])
     consumer = broker.consume(["first", "quiet", "busy", "busier"], limit=1)
     (running,) = receive(consumer, 1)
-    inner = consumer._intake
-    quiet = inner._feeds["quiet"]
+    inner = consumer._receiver
+    quiet = inner._subscriptions["quiet"]
     until(lambda: [info.consumers for info in broker.queues()][:2] == [1, 1])
     if cause == "has a new channel":
         until(lambda: quiet._consumers)
-        lane = quiet.lane
-        inner.link.post(lane.channel.raw.close)
-        until(lambda: quiet.lane not in (None, lane))
+        session = quiet.session
+        inner.link.post(session.channel.raw.close)
+        until(lambda: quiet.session not in (None, session))
     broker.send([job("quiet")])
-    until(lambda: quiet.subscription > 0 and not quiet.lane.open)
-    monkeypatch.setattr(intake, "HOARD_LIMIT", 3600)  # as if every job were short
+    until(lambda: quiet.generation > 0 and not quiet.session.open)
+    monkeypatch.setattr(receiver, "PICKUP_TIMEOUT", 3600)  # as if every job were short
     broker.send([job(queue) for queue in ("busy", "busier") for _ in range(100)])
 
     for _ in range(150):

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.amqp import connection, link, login
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Confirm
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher
-from dibs.brokers.rabbitmq.queues.batch import flight_of
+from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Topology
@@ -148,7 +148,7 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
         patch.setattr(Publisher, "_on_confirm", miss_the_first)  # as where a queue has lost its leader
         publisher.link.post(publisher._on_channel_closed, ConnectionError())
         until(lambda: publisher._publisher not in {None, before})
-    outcome = flight_of([job("a")], publisher.topology.names)
+    outcome = batch_of([job("a")], publisher.topology.names)
     publisher.submit(outcome, lambda: None)
     until(lambda: publisher._publisher and publisher._publisher.pending_count)
 
@@ -170,7 +170,7 @@ def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._producer()
-    outcome = flight_of([job("a")], publisher.topology.names)
+    outcome = batch_of([job("a")], publisher.topology.names)
     channels: set[Channel | None] = set()
     on_confirm = Publisher._on_confirm
 
@@ -503,7 +503,7 @@ def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_n
 
 def ids_of(publisher: Producer) -> set[str]:
     """Return what is being handed over."""
-    return {letter.id for flight in tuple(publisher._flights.values()) for letter in flight.letters}
+    return {letter.id for batch in tuple(publisher._batches.values()) for letter in batch.envelopes}
 
 
 @contextlib.contextmanager
@@ -570,7 +570,7 @@ def test_who_comes_when_the_connection_is_closed_does_not_wait(world: RabbitWorl
     broker.close()
 
     with pytest.raises(DibsError, match="is closed"):
-        publisher._inbox.put(flight_of([job("a")], publisher.topology.names), bool)
+        publisher._inbox.put(batch_of([job("a")], publisher.topology.names), bool)
 
 
 def test_a_delay_beyond_the_levels_is_refused(world: RabbitWorld) -> None:
@@ -724,7 +724,7 @@ def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
         renewed = world.open()  # the limit is that of channels opened after it was set
         assert isinstance(renewed, RabbitBroker)
         assert isinstance(consumer, RabbitConsumer)
-        consumer._intake.holds.records._producer = renewed._producer
+        consumer._receiver.settlement.republisher._producer = renewed._producer
         consumer.settle([(held["large"], RetryIn(0.0, held["large"].message))])
         until(lambda: "can't be stored" in caplog.text)
         consumer.settle([(held["small"], RetryIn(0.0, held["small"].message))])

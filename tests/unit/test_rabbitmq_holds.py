@@ -17,10 +17,10 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq import RabbitBroker
-from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.brokers.rabbitmq.queues import subscription
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import Hold
-from dibs.brokers.rabbitmq.queues.requeues import Returns
+from dibs.brokers.rabbitmq.queues.held import HeldMessage
+from dibs.brokers.rabbitmq.queues.requeues import RequeueCounter
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -68,7 +68,7 @@ def retries_suspended():
         while not is_over.is_set():
             await asyncio.sleep(0.01)
 
-    with mock.patch.object(feed, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep})):
+    with mock.patch.object(subscription, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep})):
         try:
             yield
         finally:
@@ -82,9 +82,9 @@ Loss = Callable[[Consumer, Node], None]
 def lose(consumer: Consumer, how: Loss, node: Node) -> None:
     """Have the consumer lose all that it holds, and wait until it knows."""
     assert isinstance(consumer, RabbitConsumer)
-    before = consumer._intake._feeds["a"].lane
+    before = consumer._receiver._subscriptions["a"].session
     how(consumer, node)
-    until(lambda: consumer._intake._feeds["a"].lane is not before)
+    until(lambda: consumer._receiver._subscriptions["a"].session is not before)
 
 
 def tend_until(consumer: Consumer, condition: Callable[[], bool]) -> None:
@@ -163,7 +163,7 @@ def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node):
     ):
         consumer = broker.consume(["a"], limit=5)
         got = receive(consumer, 5)
-        expected = consumer._intake.holds.expected._others
+        expected = consumer._receiver.settlement.expected._others
 
         with proxy.silence():
             consumer.settle([(delivery, Done()) for delivery in got])
@@ -259,7 +259,7 @@ def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
 
 
 def test_a_channel_that_closes_over_a_delivery_during_a_request_is_not_a_bad_queue(world, monkeypatch, caplog):
-    consume, broken = feed.Feed._consume, []
+    consume, broken = subscription.Subscription._consume, []
 
     async def consume_after_a_bad_acknowledgement(self, channel, tag):
         if not broken:
@@ -267,7 +267,7 @@ def test_a_channel_that_closes_over_a_delivery_during_a_request_is_not_a_bad_que
             channel.raw.basic_ack(10**6)
         await consume(self, channel, tag)
 
-    monkeypatch.setattr(feed.Feed, "_consume", consume_after_a_bad_acknowledgement)
+    monkeypatch.setattr(subscription.Subscription, "_consume", consume_after_a_bad_acknowledgement)
     broker = world.open()
     broker.send([job("a")])
 
@@ -475,11 +475,11 @@ def test_the_death_of_another_worker_still_counts_after_a_requeue(world: RabbitW
 
 
 def test_own_returns_are_remembered_within_bounds() -> None:
-    returns, most = Returns(), 10_000
+    returns, most = RequeueCounter(), 10_000
     for number in range(most + 1):
-        returns.leave(Hold(("a", str(number), 1, 0, "put")))
+        returns.leave(HeldMessage(("a", str(number), 1, 0, "put")))
 
-    forgotten, known = Hold(("a", "0", 1, 0, "put")), Hold(("a", "1", 1, 0, "put"))
+    forgotten, known = HeldMessage(("a", "0", 1, 0, "put")), HeldMessage(("a", "1", 1, 0, "put"))
 
     assert [returns.arrive(forgotten, 1), returns.arrive(known, 1)] == [1, 0]
 
@@ -494,13 +494,13 @@ def test_what_is_over_is_remembered_within_bounds(world: RabbitWorld, rabbit_nod
     lose(consumer, by_channel, rabbit_node)
 
     assert isinstance(consumer, RabbitConsumer)
-    assert len(consumer._intake.holds.expected._others) == 10
+    assert len(consumer._receiver.settlement.expected._others) == 10
 
 
 def holds(consumer: Consumer) -> int:
     """Return how many messages the consumer has by its channels."""
     assert isinstance(consumer, RabbitConsumer)
-    return sum(len(lane.open) for lane in consumer._intake.holds.lanes)
+    return sum(len(session.open) for session in consumer._receiver.settlement.sessions)
 
 
 def wait_readable_until(consumer: Consumer, condition: Callable[[], bool]) -> bool:

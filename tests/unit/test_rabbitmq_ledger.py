@@ -22,7 +22,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
 from dibs.brokers.rabbitmq.ledger import reader as stream
-from dibs.brokers.rabbitmq.ledger.control import Orders
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
@@ -39,7 +39,7 @@ from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import Lane
+from dibs.brokers.rabbitmq.queues.held import Session
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.life import Note, Progress
 from dibs.model.backoff import Backoff
@@ -373,7 +373,7 @@ def test_threads_that_hand_over_together_share_one_wake_up_and_one_write(
 
     for thread in threads:
         thread.start()
-    until(lambda: len(publisher._inbox._flights) == 16)
+    until(lambda: len(publisher._inbox._batches) == 16)
     is_free.set()
     for thread in threads:
         thread.join(30)
@@ -453,7 +453,7 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
     calls.spy(
         monkeypatch, journal_of(broker)._publisher, "_on_answer", lambda record, _: len(entries.decode(record.body))
     )
-    calls.spy(monkeypatch, Lane, "acknowledge", lambda _, holds: len(holds))
+    calls.spy(monkeypatch, Session, "acknowledge", lambda _, holds: len(holds))
 
     consumer.settle([(delivery, Done(b"1")) for delivery in by_id.values()])
     consumer.close()
@@ -473,7 +473,7 @@ def test_what_ends_while_a_record_is_underway_goes_with_the_next_one(
     calls = Calls()
     calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
     is_released = threading.Event()
-    consumer._intake.link.post(lambda: is_released.wait(10))  # so that all of them meet there
+    consumer._receiver.link.post(lambda: is_released.wait(10))  # so that all of them meet there
 
     for delivery in by_id.values():
         consumer.settle([(delivery, Done(b"1"))])
@@ -632,13 +632,13 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     until(lambda: bool(heard))
 
     break_channel(consumer)
-    until(lambda: bool(consumer._intake.holds.expected._others))
+    until(lambda: bool(consumer._receiver.settlement.expected._others))
     for hear in heard:
         broker._producer().link.post(hear)  # type: ignore[attr-defined]
 
     def has_come_again() -> bool:
         assert receive_nothing(consumer, within=0.05)
-        return not consumer._intake.holds.expected._others
+        return not consumer._receiver.settlement.expected._others
 
     until(has_come_again)
     consumer.close()
@@ -953,7 +953,7 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
 
     broker.pause("a")
 
-    until(lambda: consumer._intake.orders.paused == {"a"})
+    until(lambda: consumer._receiver.control.paused == {"a"})
     broker.send([job("a")])
     assert receive_nothing(consumer)
     assert [entry.queue for entry in of_kind(world, Pause, stream="dibs.control")] == ["a"]
@@ -971,13 +971,13 @@ def test_nothing_of_a_paused_queue_is_handed_out_however_long_it_takes_to_read_t
         for _ in range(24):
             channel.basic_publish(world.stored("dibs.control"), "", entries.encode([Cancel(["1"], now_ms())]))
     broker.pause("a")
-    take = Orders._take
+    take = ControlState._take
 
-    def take_slowly(orders: Orders, batch: Batch) -> None:
+    def take_slowly(state: ControlState, batch: Batch) -> None:
         time.sleep(0.15 * len(batch))
-        take(orders, batch)
+        take(state, batch)
 
-    monkeypatch.setattr(Orders, "_take", take_slowly)
+    monkeypatch.setattr(ControlState, "_take", take_slowly)
     monkeypatch.setattr(control, "_CATCH_UP_TIMEOUT", 2.0)
     monkeypatch.setattr(stream, "_WINDOW", 4)  # else all of it is on its way at once
     monkeypatch.setattr(stream, "_ACKNOWLEDGED", 2)
@@ -1009,7 +1009,7 @@ def test_a_pause_is_heeded_although_reading_it_crashes_once(world, monkeypatch):
 
     consumer = broker.consume(["a"], limit=1)
 
-    assert consumer._intake.orders.paused == {"a"}
+    assert consumer._receiver.control.paused == {"a"}
 
 
 def test_a_job_is_recorded_although_declaring_the_ledger_crashes_once(world, monkeypatch):
@@ -1032,7 +1032,7 @@ def test_jobs_run_while_the_control_stream_is_down_and_pauses_count_when_it_is_b
         consumer, by_id = held(broker, job("a"))
 
     assert len(by_id) == 1
-    until(lambda: consumer._intake.orders.paused == {"b"})
+    until(lambda: consumer._receiver.control.paused == {"b"})
     assert caplog.text.count(f"stream={world.stored('dibs.control')}") == 1
 
 
@@ -1105,7 +1105,7 @@ def test_outcomes_that_follow_each_other_share_records_and_what_the_server_waits
 def test_what_is_over_and_not_yet_recorded_makes_nobody_ask_for_more_than_there_is_room_for(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outcomes.Outcomes, "add", lambda *_: None)
+    monkeypatch.setattr(outcomes.OutcomeWriter, "add", lambda *_: None)
     broker = world.open()
     broker.send([job("a") for _ in range(20)])
     consumer = broker.consume(["a"], limit=10)
@@ -1116,8 +1116,8 @@ def test_what_is_over_and_not_yet_recorded_makes_nobody_ask_for_more_than_there_
     consumer.receive(2)
 
     until(lambda: all(delivery.receipt.is_over for delivery in got))
-    consumer._intake.link.run(_nothing, 10, "waiting for what was asked")
-    assert consumer._intake.capacity == 2
+    consumer._receiver.link.run(_nothing, 10, "waiting for what was asked")
+    assert consumer._receiver.capacity == 2
 
 
 async def _nothing(_connection: Connection) -> None:

@@ -12,9 +12,9 @@ from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
-from dibs.brokers.rabbitmq.queues import subscription as feed
+from dibs.brokers.rabbitmq.queues import subscription
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import Lane
+from dibs.brokers.rabbitmq.queues.held import Session
 from dibs.errors import BrokerError
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done
@@ -33,19 +33,19 @@ def world(rabbit_node: Node) -> Iterator[RabbitWorld]:
 
 @pytest.fixture(autouse=True)
 def quick_retries(monkeypatch):
-    monkeypatch.setattr(feed, "_BACKOFF", Backoff(first=0.1, limit=8))
+    monkeypatch.setattr(subscription, "_BACKOFF", Backoff(first=0.1, limit=8))
 
 
-def lane(consumer: Consumer) -> Lane | None:
+def session(consumer: Consumer) -> Session | None:
     """Return the channel by which it has its jobs, with what is held there."""
     assert isinstance(consumer, RabbitConsumer)
-    return consumer._intake._feeds["a"].lane
+    return consumer._receiver._subscriptions["a"].session
 
 
 def is_subscribed(consumer: Consumer) -> bool:
     """Tell whether it counts on more to come."""
     assert isinstance(consumer, RabbitConsumer)
-    return any(each._consumers for each in consumer._intake._feeds.values())
+    return any(each._consumers for each in consumer._receiver._subscriptions.values())
 
 
 def delete(world: RabbitWorld, queue: str) -> None:
@@ -79,21 +79,21 @@ def test_a_queue_that_is_not_made_yet_costs_the_others_nothing(world: RabbitWorl
     broker = world.open()
     broker.send([job("a")])
     consumer = world.open(may_declare=False).consume(["a", "b"], limit=2)
-    before = lane(consumer)
+    before = session(consumer)
     receive(consumer, 1)
 
     broker.send([job("b", b"made")])
 
     (made,) = receive(consumer, 1)
     assert made.message.body == b"made"
-    assert lane(consumer) is before
+    assert session(consumer) is before
 
 
 def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
     consumer = broker.consume(["a", "b"], limit=2)
-    before, held = lane(consumer), receive(consumer, 2)
+    before, held = session(consumer), receive(consumer, 2)
     broker.send([job("b")])
     until(lambda: not is_subscribed(consumer))  # nobody took what came, so it was given back
 
@@ -107,18 +107,18 @@ def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(world:
     broker.send([job("b", b"after")])
     (after,) = receive(consumer, 1)
     assert after.message.body == b"after"
-    assert lane(consumer) is before
+    assert session(consumer) is before
 
 
 def test_workers_try_a_missing_queue_at_different_moments(world, monkeypatch):
     pauses = []
 
     async def sleep(seconds):
-        if seconds != feed._ANSWER_TIMEOUT:
+        if seconds != subscription._ANSWER_TIMEOUT:
             pauses.append(seconds)
         await asyncio.sleep(seconds)
 
-    monkeypatch.setattr(feed, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
+    monkeypatch.setattr(subscription, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep}))
     world.open().consume(["a"], limit=1)
 
     for _ in range(3):
@@ -171,13 +171,13 @@ def test_queues_that_close_their_consumers_connection_do_not_starve_the_others(w
     until(lambda: consumer.receive(1) == [] and all(f"is back. queue={name}" in caplog.text for name in "bc"))
     broker.send([job("a")])
     finish(consumer, "a")
-    before, seen = lane(consumer), len(refusals)
+    before, seen = session(consumer), len(refusals)
 
     until(lambda: len(refusals) > seen + 1)
     bad.clear()
 
     finish(consumer, "b")
-    assert lane(consumer) is before
+    assert session(consumer) is before
 
 
 def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, caplog):
@@ -188,7 +188,7 @@ def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, capl
         return stuck.append(call) if queue == world.stored("b") and not stuck else call()
 
     monkeypatch.setattr(PikaChannel, "basic_consume", consume_or_hang)
-    monkeypatch.setattr(feed, "_ANSWER_TIMEOUT", 0.2)
+    monkeypatch.setattr(subscription, "_ANSWER_TIMEOUT", 0.2)
     broker = world.open()
     broker.send([job("a"), job("a"), job("b")])
     consumer = broker.consume(["b", "a"], limit=1)
@@ -196,7 +196,7 @@ def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, capl
     finish(consumer, "a")
     finish(consumer, "a")
     until(lambda: "queue=b error=no answer" in caplog.text)
-    consumer._intake.link.post(stuck[0])
+    consumer._receiver.link.post(stuck[0])
 
     finish(consumer, "b")
 
@@ -210,11 +210,11 @@ def test_a_consume_that_silences_the_connection_is_retried_on_another_one(world,
         return consume(channel, queue, *args, **options)
 
     monkeypatch.setattr(PikaChannel, "basic_consume", consume_or_silence)
-    monkeypatch.setattr(feed, "_ANSWER_TIMEOUT", 0.2)
+    monkeypatch.setattr(subscription, "_ANSWER_TIMEOUT", 0.2)
     broker = world.open()
     consumer = broker.consume(["b", "a"], limit=1)
-    silenced = lane(consumer)
-    until(lambda: consumer.receive(1) == [] and lane(consumer) not in {None, silenced})
+    silenced = session(consumer)
+    until(lambda: consumer.receive(1) == [] and session(consumer) not in {None, silenced})
 
     for _ in range(3):
         broker.send([job("a")])
@@ -255,7 +255,7 @@ def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorl
     with rabbit_node.user("worker", configure=".*", write=".*", read=readable) as url:
         worker = connect(url, namespace=world.namespace, may_declare=False)
         consumer = worker.consume(["a", "b"], limit=2)
-        first = lane(consumer)
+        first = session(consumer)
         broker.send([job("a"), job("b")])
 
         receive(consumer, 1)
@@ -267,7 +267,7 @@ def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorl
 
         (late,) = receive(consumer, 1)
         assert late.message.queue == "b"
-        assert lane(consumer) is first
+        assert session(consumer) is first
         worker.close()
 
 

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from dibs.brokers.rabbitmq.amqp import codec
-from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Confirm, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 
@@ -18,7 +18,7 @@ class Server:
         self.publisher = Publisher(Mock(), lambda *answer: self.answers.append(answer), lambda: None)
 
     def receive(self, names):
-        self.publisher.frames([(Letter("", "", header(name), b""), name) for name in names])
+        self.publisher.frames([(Envelope("", "", header(name), b""), name) for name in names])
 
     def send_back(self, name):
         self.publisher._on_return(None, None, Encoded(header(name)), b"")

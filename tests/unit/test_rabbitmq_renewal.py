@@ -40,13 +40,13 @@ def hurry(consumer: Consumer, timeout: float = 0.4) -> None:
     """Let the consumer know of so short a timeout, as the server tells it when it strikes."""
     assert isinstance(consumer, RabbitConsumer)
     told = Exception(f"delivery acknowledgement on channel 1 timed out. Timeout value used: {timeout * 1000:.0f} ms.")
-    consumer._intake.link.post(lambda: consumer._intake._renewal.learn(told, is_lease=True))
+    consumer._receiver.link.post(lambda: consumer._receiver._renewal.learn(told, is_lease=True))
 
 
 def relax(consumer: Consumer) -> None:
     """End the hurry: what is held stays as it is from now on."""
     assert isinstance(consumer, RabbitConsumer)
-    consumer._intake._renewal.interval = 3600.0
+    consumer._receiver._renewal.interval = 3600.0
 
 
 def renewals(caplog: pytest.LogCaptureFixture) -> int:
@@ -57,7 +57,7 @@ def renewals(caplog: pytest.LogCaptureFixture) -> int:
 def lease(world: RabbitWorld, consumer: Consumer, queue: str) -> str:
     """Return the name of the consumer's lease queue."""
     assert isinstance(consumer, RabbitConsumer)
-    return consumer._intake._renewal._lease(queue)
+    return consumer._receiver._renewal._lease(queue)
 
 
 def exists(world: RabbitWorld, queue: str) -> bool:
@@ -106,7 +106,7 @@ def test_what_is_renewed_is_in_nobody_elses_reach_and_outlives_the_channel_it_ca
     consumer = broker.consume(["a", "b"], limit=2)
     held = receive(consumer, 2)
     hurry(consumer)
-    until(lambda: all(delivery.receipt.lane.is_lease for delivery in held))
+    until(lambda: all(delivery.receipt.session.is_lease for delivery in held))
     relax(consumer)
 
     break_channel(consumer)
@@ -151,7 +151,7 @@ def test_what_can_not_be_published_back_when_its_worker_ends_comes_back_from_the
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
     assert isinstance(consumer, RabbitConsumer)
-    monkeypatch.setattr(consumer._intake.holds, "give_back", lambda _: None)  # as if the server took nothing
+    monkeypatch.setattr(consumer._receiver.settlement, "requeue", lambda _: None)  # as if the server took nothing
     hurry(consumer)
     until(lambda: renewals(caplog) >= 1)
     relax(consumer)
@@ -219,7 +219,7 @@ def test_what_a_dead_worker_held_of_a_strangers_queue_goes_back_there(
 
 def end_without_a_word(consumer: RabbitConsumer) -> None:
     """End the connection as the death of its process does."""
-    link = consumer._intake.link
+    link = consumer._receiver.link
     connection = link._connection
     assert connection is not None
 
@@ -243,9 +243,9 @@ def test_copies_that_take_long_on_a_slow_line_do_not_go_back_meanwhile(
         assert isinstance(consumer, RabbitConsumer)
         proxy.delay = 0.1  # for each 64 KiB: a copy takes a second
         hurry(consumer)
-        until(lambda: consumer._intake._renewal._round is not None)
+        until(lambda: consumer._receiver._renewal._round is not None)
         relax(consumer)
-        begun = consumer._intake._renewal._round
+        begun = consumer._receiver._renewal._round
         assert begun is not None
 
         until(begun.done)
@@ -389,9 +389,9 @@ def test_a_worker_says_once_that_the_server_limits_running_times(
     server = broker.capabilities.server
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    lane = consumer._intake._feeds["a"].lane
+    session = consumer._receiver._subscriptions["a"].session
     break_channel(consumer)
-    until(lambda: consumer._intake._feeds["a"].lane not in {lane, None})
+    until(lambda: consumer._receiver._subscriptions["a"].session not in {session, None})
 
     said = [record for record in caplog.records if "consumer_timeout" in record.getMessage()]
 
@@ -402,16 +402,16 @@ def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     assert isinstance(consumer, RabbitConsumer)
-    intake = consumer._intake
+    receiver = consumer._receiver
 
     async def lose(connection: Connection) -> None:
         channel = await Channel.open(connection)
-        lane = intake.holds.open_lane(channel, is_lease=True)
-        channel.watch(partial(intake._renewal._on_lane_closed, lane))
+        session = receiver.settlement.open_session(channel, is_lease=True)
+        channel.watch(partial(receiver._renewal._on_session_closed, session))
         connection.abort()
-        intake.holds.close_if_done(lane)  # which closes the channel a moment later
+        receiver.settlement.close_if_done(session)  # which closes the channel a moment later
 
-    intake.link.run(lose, PATIENCE, "losing it")
+    receiver.link.run(lose, PATIENCE, "losing it")
     broker.send([job("a")])
 
     assert len(receive(consumer, 1)) == 1
@@ -428,9 +428,9 @@ def test_a_long_job_leaves_its_queue_where_it_would_pin_the_log(world, monkeypat
     broker.send([job("foreign")])
     (younger,) = receive(consumer, 1)
 
-    until(lambda: younger.receipt.lane.is_lease)
+    until(lambda: younger.receipt.session.is_lease)
 
-    until(lambda: held.receipt.lane.is_lease == (RELEASE.version < (4, 3)))
+    until(lambda: held.receipt.session.is_lease == (RELEASE.version < (4, 3)))
     assert consumer.lost() == ()
 
 
@@ -440,7 +440,7 @@ def test_a_renewal_does_not_forget_earlier_deaths(world, monkeypatch):
     consumer = world.open().consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
     hurry(consumer)
-    until(lambda: held.receipt.lane.is_lease)
+    until(lambda: held.receipt.session.is_lease)
     relax(consumer)
 
     end_without_a_word(consumer)

@@ -39,16 +39,16 @@ def test_a_message_that_many_workers_requeue_is_neither_dropped_nor_suspect(worl
 
     for _ in range(6):
         with closing(broker.consume(["a"], limit=1)) as consumer:
-            feed = consumer._intake._feeds["a"]
+            subscription = consumer._receiver._subscriptions["a"]
             if cause == "no room":
                 consumer.receive(1)
-                until(lambda feed=feed: feed.subscription > 0 and not feed.lane.open)
+                until(lambda subscription=subscription: subscription.generation > 0 and not subscription.session.open)
                 continue
             (delivery,) = receive(consumer, 1)
             assert judge_return(delivery, OF_ANY_CAUSE) is None
             if cause == "pause":
                 broker.pause("a")
-                until(lambda feed=feed: feed.is_paused)
+                until(lambda subscription=subscription: subscription.is_paused)
             if cause != "stop":
                 consumer.settle([(delivery, Released())])
         broker.resume("a")
@@ -104,4 +104,6 @@ def test_queues_with_a_backlog_take_turns_instead_of_being_requeued(world):
         consumer.settle([(delivery, Done())])
 
     assert set(served[:15]) == set(queues)
-    assert sum(feed._received for feed in consumer._intake._feeds.values()) <= 2.5 * len(served)
+    assert sum(subscription._received for subscription in consumer._receiver._subscriptions.values()) <= 2.5 * len(
+        served
+    )

@@ -16,7 +16,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import presence as roll
 from dibs.brokers.rabbitmq.ledger import replies
-from dibs.brokers.rabbitmq.ledger.presence import Roll
+from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.errors import BrokerBusy
 from dibs.ledger.life import JobSelection
 from tests.conformance.asking import snapshot
@@ -157,10 +157,10 @@ def test_workers_answer_while_the_queue_that_counts_them_does_not(world, monkeyp
 
 
 def test_where_nobody_can_be_counted_all_are_heard(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def pass_over(self: Roll, connection: Connection) -> None:
+    async def pass_over(self: Presence, connection: Connection) -> None:
         """Be left out of the count."""
 
-    monkeypatch.setattr(Roll, "_be_counted", pass_over)
+    monkeypatch.setattr(Presence, "_be_counted", pass_over)
     for worker in ("host:1", "host:2"):
         world.open().consume(["a"], limit=1).show(snapshot(worker))
     broker = world.open()

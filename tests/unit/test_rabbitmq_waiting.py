@@ -17,7 +17,7 @@ from dibs.brokers.rabbitmq import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import replies
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger, _Question
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
-from dibs.brokers.rabbitmq.queues.batch import Flight
+from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.errors import DibsError, LedgerUnavailable
 from dibs.ledger.life import Ending
@@ -95,7 +95,7 @@ def test_a_thousand_who_wait_cost_one_queue_and_one_connection(world: RabbitWorl
     finish(world, 1000)
     assert [result(future) for future in futures] == [message.body for message in messages]
     assert not has_index(broker)
-    assert replies_of(broker)._lookout._live is None
+    assert replies_of(broker)._watcher._live is None
 
 
 def test_a_job_that_ended_before_anybody_waited_is_found_in_the_stream_without_an_index(world: RabbitWorld) -> None:
@@ -122,7 +122,7 @@ def test_what_was_told_before_anybody_asked_is_remembered(world: RabbitWorld) ->
     until(lambda: message.id in made._remembered)
 
     assert result(broker.ledger.watch(message.id, is_ours=True)) == b"1"
-    assert made._lookout._live is None
+    assert made._watcher._live is None
 
 
 def test_of_what_was_forgotten_the_stream_is_asked(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -224,13 +224,13 @@ def test_a_job_that_ends_while_it_is_replayed_is_over(world: RabbitWorld, monkey
     broker.send([message])
     finish(world, outcome=Dead("failed", "boom", run=a_run()))
     until(lambda: len(broker.dead("a", limit=1)) == 1)
-    hand_over = Producer.hand_over
+    publish = Producer.publish
 
-    def hand_over_to_the_quick(publisher: Producer, flight: Flight, timeout: float) -> None:
-        hand_over(publisher, flight, timeout)
+    def hand_over_to_the_quick(publisher: Producer, batch: PublishBatch, timeout: float) -> None:
+        publish(publisher, batch, timeout)
         finish(world)
 
-    monkeypatch.setattr(Producer, "hand_over", hand_over_to_the_quick)
+    monkeypatch.setattr(Producer, "publish", hand_over_to_the_quick)
     broker.replay("a")
     monkeypatch.undo()
 
@@ -248,7 +248,7 @@ def test_who_waits_by_the_stream_is_told_though_it_was_deleted_meanwhile(world: 
     broker.send([message])
     made = ledger_of(broker)._replies()  # behind it: it is not told of this job
     future = broker.ledger.watch(message.id, is_ours=True)
-    until(lambda: made._lookout._live is not None and made._lookout._round is None)
+    until(lambda: made._watcher._live is not None and made._watcher._round is None)
 
     with world.channel() as channel:
         channel.queue_delete(world.stored("dibs.ledger"))

@@ -8,9 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.queues import fastpath as plainform
-from dibs.brokers.rabbitmq.queues import wire
+from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.queues import fastpath, wire
 from dibs.model.message import Message, new_id
 from dibs.outcome import ERROR_BYTES
 
@@ -19,12 +18,12 @@ MESSAGE = Message(id="id-1", body=b"{}", queue="q", task="t")
 
 def decoded(properties: dict[str, Any], *, redelivered: bool = False) -> wire.Received:
     """Return what a message with these properties is read as."""
-    return wire.decode(fields.encode(properties), b"x", "q", redelivered=redelivered)
+    return wire.decode(codec.encode(properties), b"x", "q", redelivered=redelivered)
 
 
 def headers_of(message: Message) -> dict[str, Any]:
     """Return the headers under which a message is published."""
-    headers = fields.decode(wire.encode(message, "nonce-0"))["headers"]
+    headers = codec.decode(wire.encode(message, "nonce-0"))["headers"]
     assert isinstance(headers, dict)
     return headers
 
@@ -126,7 +125,7 @@ def test_a_time_beyond_the_calendar_is_read_as_a_number(kind_and_value: bytes) -
     table = b"\x04when" + kind_and_value
     data = struct.pack(">H", 1 << 13) + struct.pack(">I", len(table)) + table
 
-    headers = fields.decode(data)["headers"]
+    headers = codec.decode(data)["headers"]
 
     assert headers == {"when": struct.unpack(">Q", kind_and_value[1:])[0]}
 
@@ -141,7 +140,7 @@ def test_strangers_types_become_plain_values() -> None:
     )  # fmt: skip
     data = struct.pack(">H", 1 << 13) + struct.pack(">I", len(table)) + table
 
-    headers = fields.decode(data)["headers"]
+    headers = codec.decode(data)["headers"]
 
     assert headers == {"t": "1970-01-01T00:00:00+00:00", "d": "3.14", "x": "\\xff\x00", "f": float("inf"), "s": -2}
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(headers)) == headers
@@ -183,10 +182,10 @@ def test_a_strangers_error_is_cut_like_ours() -> None:
 
 
 def test_properties_that_are_cut_short_are_read_as_far_as_they_go() -> None:
-    whole = fields.encode({"content_type": "text/plain", "headers": {"a": "b"}, "message_id": "m"})
+    whole = codec.encode({"content_type": "text/plain", "headers": {"a": "b"}, "message_id": "m"})
 
     for length in range(len(whole)):
-        assert fields.decode(whole[:length]).keys() <= {"content_type", "headers", "message_id"}
+        assert codec.decode(whole[:length]).keys() <= {"content_type", "headers", "message_id"}
 
 
 def test_what_acts_again_is_not_published_as_such_and_reads_back() -> None:
@@ -195,7 +194,7 @@ def test_what_acts_again_is_not_published_as_such_and_reads_back() -> None:
         MESSAGE, headers={"mine": 1, **acting}, properties={"expiration": "60000", "user_id": "mallory"}
     )
 
-    written = fields.decode(wire.encode(message, "nonce-0"))
+    written = codec.decode(wire.encode(message, "nonce-0"))
     received = wire.decode(wire.encode(message, "nonce-0"), b"{}", "q", redelivered=False)
 
     assert written.keys().isdisjoint({"expiration", "user_id"})
@@ -230,9 +229,9 @@ def test_a_strangers_header_under_a_name_of_dibs_shrinks_too() -> None:
 def test_headers_that_fill_a_frame_shrink_and_say_what_was_left_out(caplog) -> None:
     message = msgspec.structs.replace(MESSAGE, headers={"small": "s", "large": "x" * 100_000, "medium": "y" * 40_000})
 
-    data = wire.encode(message, "nonce-0", wire.Burial("failed", "e" * 8192, 1, "host:1"))
+    data = wire.encode(message, "nonce-0", wire.Death("failed", "e" * 8192, 1, "host:1"))
 
-    headers = fields.decode(data)["headers"]
+    headers = codec.decode(data)["headers"]
     assert len(data) < 128 * 1024
     assert headers["dibs-left-out"] == ["large"]
     assert f"job={message.id!r} queue={message.queue} headers=['large']" in caplog.text
@@ -260,8 +259,8 @@ def test_a_whole_number_of_seconds_to_keep_is_written_as_one() -> None:
 def test_who_waits_is_named_unless_the_message_names_somebody() -> None:
     own = msgspec.structs.replace(MESSAGE, properties={"reply_to": "mine"})
 
-    assert fields.decode(wire.encode(MESSAGE, "nonce-0", reply_to="ours"))["reply_to"] == "ours"
-    assert fields.decode(wire.encode(own, "nonce-0", reply_to="ours"))["reply_to"] == "mine"
+    assert codec.decode(wire.encode(MESSAGE, "nonce-0", reply_to="ours"))["reply_to"] == "ours"
+    assert codec.decode(wire.encode(own, "nonce-0", reply_to="ours"))["reply_to"] == "mine"
 
 
 @pytest.mark.parametrize("enqueued", [1_700_000_000_000, 1_700_000_000_123])
@@ -270,8 +269,8 @@ def test_the_short_way_writes_what_the_long_way_does(
     reply_to: str | None, enqueued: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     message = msgspec.structs.replace(a_job(), enqueued=enqueued)
-    short = plainform.encode(message, "0123-45", reply_to)
-    monkeypatch.setattr(plainform, "encode", lambda *_: None)
+    short = fastpath.encode(message, "0123-45", reply_to)
+    monkeypatch.setattr(fastpath, "encode", lambda *_: None)
 
     long = wire.encode(message, "0123-45", reply_to=reply_to)
 
@@ -300,7 +299,7 @@ def test_the_short_way_writes_what_the_long_way_does(
     ],
 )
 def test_what_says_more_than_most_jobs_goes_the_long_way(changes, monkeypatch) -> None:
-    monkeypatch.setattr(fields, "encode", lambda _: b"the long way")
+    monkeypatch.setattr(codec, "encode", lambda _: b"the long way")
 
     assert wire.encode(msgspec.structs.replace(a_job(), **changes), "0123-45") == b"the long way"
 
@@ -335,7 +334,7 @@ def test_the_short_way_reads_what_the_long_way_does_even_of_damaged_bytes(
         for change in (1, 0x80)
     ]
     short = [read(each) for each in damaged]
-    monkeypatch.setattr(plainform, "decode", lambda _: None)
+    monkeypatch.setattr(fastpath, "decode", lambda _: None)
 
     long = [read(each) for each in damaged]
 

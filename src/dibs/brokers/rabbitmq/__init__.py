@@ -1,4 +1,7 @@
-"""The RabbitMQ broker, 3.10 to 4.x, spoken to with pika. Nothing outside this package imports the driver."""
+"""The broker for RabbitMQ 3.10 to 4.x. Nothing outside this package imports pika.
+
+Imports point down this list: `broker.py`, `admin`, `queues`, `ledger`, `amqp`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`RabbitBroker`: the contract of `Broker`, put together from a producer, consumers and the dead letters."""
+"""`Broker` for RabbitMQ, assembled from the producer, consumers, the ledger and the admin operations."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe, ask_each
-from dibs.brokers.rabbitmq.ledger.control import Orders
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
-from dibs.brokers.rabbitmq.queues.batch import Flight, enqueued_by, flight_of
+from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import LOST, Names, Topology
 from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
 from dibs.ledger.ledger import Ledger
@@ -37,7 +37,7 @@ from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.process.closing import close_with
 
-# What only some need is imported by who needs it: all of it together takes longer than to ask the ledger something.
+# These are imported on first use: importing all of them takes longer than a query of the ledger.
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters
     from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
@@ -61,13 +61,13 @@ class RabbitBroker:
         keeping = settings.keeping(address)
         self._has_ledger = keeping is not None
         self._streams = Streams(self._names, keeping or settings.Keeping(), may_declare=may_declare)
-        self._orders = Orders(self._streams, lambda: None)
+        self._control = ControlState(self._streams, lambda: None)
         self._following: asyncio.Task[None] | None = None
         self._open_ledger: RabbitLedger | None = None
         #: The queue where this process waits for outcomes, once it has waited for one.
         self.reply_queue: str | None = None
         self._reply_pid = 0
-        #: How each queue that this object was told of is to be made.
+        #: The configured type of each queue.
         self._types: dict[str, str] = {}
         self._known: set[str] = set()
         #: Queues that were logged as unavailable and have not answered since.
@@ -86,7 +86,7 @@ class RabbitBroker:
 
     @property
     def capabilities(self) -> Capabilities:
-        """What the server can do, by its version. Connects to know it."""
+        """The server's capabilities. Connects to read its version."""
         producer = self._producer()
         if self._capabilities is None:
             version = producer.link.run(capabilities.version_of, self._timeout, "being asked for its version")
@@ -111,12 +111,12 @@ class RabbitBroker:
             if message.headers:
                 limits.check_headers(message)
         producer = self._producer()
-        flight = flight_of(messages, self._names, reply_to=self.reply_queue)
-        self._known |= flight.queues
-        self._check_sizes(flight, producer)
+        batch = batch_of(messages, self._names, reply_to=self.reply_queue)
+        self._known |= batch.queues
+        self._check_sizes(batch, producer)
         if self._has_ledger:
-            flight.records = enqueued_by(messages, producer.journal.withdrawn)
-        producer.hand_over(flight, self._timeout)
+            batch.records = enqueued_by(messages, producer.journal.withdrawn)
+        producer.publish(batch, self._timeout)
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""
@@ -126,18 +126,18 @@ class RabbitBroker:
     def consume(self, queues: Sequence[str], *, limit: int) -> RabbitConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""
         from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.queues.receiver import Intake  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.queues.receiver import Receiver  # noqa: PLC0415
 
         topology = Topology(self._names, self._types, may_declare=self._may_declare)
         streams = self._streams if self._has_ledger else None
-        intake = Intake(self._address, topology, queues, limit, self._producer, streams)
-        consumer = RabbitConsumer(intake, names=self._names, handover_timeout=self._timeout)
+        receiver = Receiver(self._address, topology, queues, limit, self._producer, streams)
+        consumer = RabbitConsumer(receiver, names=self._names, handover_timeout=self._timeout)
         self._known.update(queues)
         self._consumers = [*(known for known in self._consumers if not known.is_closed), consumer]
         return consumer
 
     def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
-        """Return the queues that this object was told of, and those named. AMQP has no way to ask for others.
+        """Return the named queues and those that this broker has used. AMQP cannot list others.
 
         An unavailable queue is logged and left out, unless all are unavailable: then its error is raised.
         """
@@ -200,7 +200,7 @@ class RabbitBroker:
         return count
 
     def pause(self, queue: str) -> None:
-        """Have no worker take a job of this queue any more. See `Broker.pause`."""
+        """Stop all workers from taking this queue's jobs. See `Broker.pause`."""
         self._order([Pause(queue, True, now_ms())], f"pausing {queue!r}")
 
     def resume(self, queue: str) -> None:
@@ -215,7 +215,7 @@ class RabbitBroker:
 
     @property
     def ledger(self) -> Ledger:
-        """What became of jobs. See `Broker.ledger`."""
+        """The status and results of jobs. See `Broker.ledger`."""
         if not self._has_ledger:
             raise LedgerUnavailable(
                 f"{self.location} is used without a ledger (ledger=off): what becomes of jobs is recorded nowhere."
@@ -229,18 +229,17 @@ class RabbitBroker:
                     self._streams,
                     timeout=self._timeout,
                     on_queue=self._use_reply_queue,
-                    on_ask=self._tell_ledger,
+                    on_ask=self._flush_ledger,
                 )
             return self._open_ledger
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """Look at what there is in the server, and ask its management API where that is. See `Broker.examine`."""
+        """Collect facts from the server and its management API. See `Broker.examine`."""
         del is_deep
-        from dibs.brokers.rabbitmq.admin import diagnosis as examination  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.admin import management  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin import diagnosis, management  # noqa: PLC0415
 
         streams = self._streams.arguments() if self._has_ledger else {}
-        server = examination.Examination(self._address, self._names, queues, streams=streams).look(self._timeout)
+        server = diagnosis.Diagnosis(self._address, self._names, queues, streams=streams).look(self._timeout)
         told, why_not = management.ask(self._address, self._names, [self._names.stored(each.name) for each in queues])
         not_asked = [f"the management API (policies, clock, consumer_timeout): {why_not}"] if told is None else []
         if streams and not server.is_fresh and server.missing_exchanges:
@@ -318,37 +317,39 @@ class RabbitBroker:
         if os.getpid() != self._pid:
             self._pid, self._lock = os.getpid(), threading.RLock()
             self._inherited, self._open_producer = self._open_producer, None  # kept: nothing of it is closed
-            self._orders = Orders(self._streams, lambda: None)
+            self._control = ControlState(self._streams, lambda: None)
             self.reply_queue = self.reply_queue if self._reply_pid == self._pid else None
         return self._lock
 
     def _use_reply_queue(self, name: str) -> None:
         self.reply_queue, self._reply_pid = name, os.getpid()
 
-    def _tell_ledger(self) -> None:
+    def _flush_ledger(self) -> None:
         producer = self._open_producer
         if producer is not None and os.getpid() == self._pid:
-            producer.tell_ledger()
+            producer.flush_ledger()
 
     def _dead_letters(self, queue: str) -> DeadLetters:
         from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.admin.deadscan import Walk  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.admin.deadscan import DeadScan  # noqa: PLC0415
 
-        walk = partial(Walk, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout)
-        orders = self._orders if self._has_ledger else None
-        return DeadLetters(walk, self._names, self._producer, self._record, orders, self._timeout)
+        scan = partial(
+            DeadScan, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout
+        )
+        control = self._control if self._has_ledger else None
+        return DeadLetters(scan, self._names, self._producer, self._record, control, self._timeout)
 
     def _record(self, entry: Entry) -> None:
-        """Have the ledger told, some time soon."""
+        """Write an entry to the ledger, without waiting."""
         if self._has_ledger:
             self._producer().write_entries([entry])
 
     def _purge(self, queue: str, name: str) -> int:
         return self._producer().link.run(partial(_purge, name=name, queue=queue), self._timeout, f"purging {name}")
 
-    def _check_sizes(self, flight: Flight, producer: Producer) -> None:
-        """Refuse what the server would answer by closing the channel, or the connection, of everybody."""
-        largest = max(flight.letters, key=lambda letter: len(letter.body))
+    def _check_sizes(self, batch: PublishBatch, producer: Producer) -> None:
+        """Reject oversized messages. The server would close the channel that all threads share."""
+        largest = max(batch.envelopes, key=lambda letter: len(letter.body))
         limit = producer.body_bytes or capabilities.BODY_BYTES
         if len(largest.body) > limit:
             limit = producer.body_bytes or self.capabilities.body_bytes
@@ -369,12 +370,12 @@ class RabbitBroker:
     async def _paused(self, connection: Connection) -> frozenset[str]:
         """Return the paused queues. An unavailable control stream must not keep the queues from being counted."""
         if self._following is None or self._following.done():
-            self._following = asyncio.create_task(self._orders.follow(connection))
+            self._following = asyncio.create_task(self._control.follow(connection))
         following, place = self._following, None
-        while not following.done() and place != self._orders.place:
-            place = self._orders.place
+        while not following.done() and place != self._control.place:
+            place = self._control.place
             await asyncio.wait([following], timeout=0.8 * self._timeout)
-        return self._orders.paused
+        return self._control.paused
 
     async def _declare(self, topology: Topology, queues: Sequence[str], connection: Connection) -> None:
         """Declare queues. One that fails is declared again when it is used, and only that use gets the error."""
@@ -392,12 +393,12 @@ class RabbitBroker:
         dead = {queue + DEAD_SUFFIX: self._names.dead(queue) for queue in queues}
         names = stored | dead
         answers = await ask_each(names, lambda queue: probe.depth(connection, names[queue]))
-        errors = [error for queue in stored if isinstance(error := answers[queue], Exception)]
-        if errors and len(errors) == len(stored):
-            raise errors[0]
+        failures = [error for queue in stored if isinstance(error := answers[queue], Exception)]
+        if failures and len(failures) == len(stored):
+            raise failures[0]
         # From RabbitMQ 4.3 on, counting takes a permission on the queue. Workers have none on dead-letter queues.
         for queue in dead:
-            if isinstance(error := answers[queue], Exception) and faults.code_of(error) == faults.ACCESS_REFUSED:
+            if isinstance(error := answers[queue], Exception) and errors.code_of(error) == errors.ACCESS_REFUSED:
                 del answers[queue]
         self._log_unavailable(answers)
         depths = {queue: answer for queue, answer in answers.items() if isinstance(answer, tuple)}
@@ -412,14 +413,14 @@ class RabbitBroker:
                 self._unavailable.discard(queue)
             elif queue not in self._unavailable:
                 self._unavailable.add(queue)
-                _log.warning("A queue is unavailable. queue=%s error=%s", queue, faults.text_of(answer))
+                _log.warning("A queue is unavailable. queue=%s error=%s", queue, errors.text_of(answer))
 
 
 async def _purge(connection: Connection, name: str, queue: str) -> int:
     try:
         purged = await request(connection, "queue_purge", queue=name)
     except exceptions.ChannelClosedByBroker as error:
-        if error.reply_code == faults.NOT_FOUND:
+        if error.reply_code == errors.NOT_FOUND:
             raise UnknownQueue(f"There is no queue {queue!r}.") from error
         raise
     return int(purged.message_count)

@@ -18,8 +18,8 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.admin import verbatim
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Receipt, reach_queue
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.queues.topology import LEVELS, Names, splits_levels
@@ -63,7 +63,7 @@ class Copier:
                 if not await _can_publish(connection, exchange):
                     raise BrokerBusy(f"{why} The server is low on memory or disk space and takes no messages now.")
             except exceptions.ChannelClosedByBroker as error:
-                if error.reply_code not in {faults.ACCESS_REFUSED, faults.NOT_FOUND}:
+                if error.reply_code not in {errors.ACCESS_REFUSED, errors.NOT_FOUND}:
                     raise
             else:
                 return cls(names, queue, exchange)
@@ -80,7 +80,7 @@ class Copier:
         header = verbatim.copy_of(message.properties, bcc=bcc, lowers_priority=lowers_priority)
         if len(header) + _FRAME_OVERHEAD > connection.params.frame_max:
             return  # publishing it would close the connection
-        data = msgspec.msgpack.encode(Letter(self._exchange, key, header, message.body))
+        data = msgspec.msgpack.encode(Envelope(self._exchange, key, header, message.body))
         try:
             self._spool.write(data)
         except OSError as error:
@@ -108,12 +108,12 @@ class Copier:
             return False
         channel, _tag = next(iter(self._places))
         channel.check()
-        letters = self._read_batch(channel)
-        states = await publish_confirmed(channel.connection, list(letters.values()))
-        tags = [tag for tag, state in zip(letters, states, strict=True) if state == PublishState.STORED]
+        envelopes = self._read_batch(channel)
+        states = await publish_confirmed(channel.connection, list(envelopes.values()))
+        tags = [tag for tag, state in zip(envelopes, states, strict=True) if state == PublishState.STORED]
         if tags and channel.is_open:
             await self._acknowledge(channel, tags)
-        if len(tags) < len(letters):
+        if len(tags) < len(envelopes):
             raise BrokerError(f"{self._queue!r} is full, or is not bound to the exchange {self._names.exchange!r}.")
         return True
 
@@ -121,15 +121,15 @@ class Copier:
         """Delete the spool."""
         self._spool.close()
 
-    def _read_batch(self, channel: Channel) -> dict[int, Letter]:
-        letters, total = {}, 0
+    def _read_batch(self, channel: Channel) -> dict[int, Envelope]:
+        envelopes, total = {}, 0
         for (holder, tag), (offset, size) in islice(self._places.items(), _BATCH):
             if holder is not channel or total > _BATCH_BYTES:
                 break
             self._spool.seek(offset)
-            letters[tag] = msgspec.msgpack.decode(self._spool.read(size), type=Letter)
+            envelopes[tag] = msgspec.msgpack.decode(self._spool.read(size), type=Envelope)
             total += size
-        return letters
+        return envelopes
 
     async def _acknowledge(self, channel: Channel, tags: Sequence[int]) -> None:
         self.discard((channel, tag) for tag in tags)

@@ -1,4 +1,4 @@
-"""The dead letters of a queue: looked at, put back, deleted. They lie in a queue of the server like any other."""
+"""Lists, replays and drops dead letters."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import partial
 
 from dibs.brokers.rabbitmq.admin.browser import Receipt
-from dibs.brokers.rabbitmq.admin.deadscan import Walk
-from dibs.brokers.rabbitmq.ledger.control import Orders
+from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.batch import flight_of
+from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms
@@ -19,43 +19,33 @@ from dibs.outcome import DeadLetter
 
 
 class DeadLetters:
-    """Those of one queue."""
+    """The dead letters of one queue."""
 
     def __init__(
         self,
-        walk: Callable[..., Walk],
+        scan: Callable[..., DeadScan],
         names: Names,
         producer: Callable[[], Producer],
         record: Callable[[Entry], None],
-        orders: Orders | None,
+        control: ControlState | None,
         timeout: float,
     ) -> None:
-        """Look at nothing yet.
-
-        Args:
-            walk: begins a walk along them; `deletes=` says what for.
-            names: of the namespace.
-            producer: puts back what is replayed.
-            record: tells the ledger.
-            orders: what was cancelled; None: there is no ledger to tell.
-            timeout: seconds that handing a batch over may take.
-        """
-        self._walk = walk
+        """`scan` starts a scan, and `record` writes to the ledger. `timeout` applies to each batch, in seconds."""
+        self._scan = scan
         self._names = names
         self._producer = producer
         self._record = record
-        self._orders = orders
+        self._control = control
         self._timeout = timeout
 
     def each(self, selection: Selection, *, after: str | None) -> Generator[DeadLetter]:
-        """Yield those that are meant, from behind `after`; from the oldest if that is not there any more.
+        """Yield the selected dead letters after the id `after`, or from the oldest if that id is gone.
 
-        An id may be there twice (see `replay`). Behind `after` an id that stands before it is left out, or going
-        on page by page could turn in a circle.
+        An id can occur twice (see `replay`). Ids that occur before `after` are skipped, or paging could loop.
         """
         passed: set[str] = set()
-        with self._walk(deletes=False) as walk:
-            for batch in walk.batches():
+        with self._scan(deletes=False) as scan:
+            for batch in scan.batches():
                 for _, received in batch:
                     job_id = received.message.id
                     if after is not None and after not in passed:
@@ -66,40 +56,40 @@ class DeadLetters:
             yield from self.each(selection, after=None)
 
     def replay(self, selection: Selection) -> int:
-        """Publish those that are meant to their queue, batch by batch, and delete each batch behind its confirm.
+        """Enqueue the selected dead letters again, and delete each batch after its confirm.
 
-        A crash in between leaves some both ready and dead; none is lost.
+        A crash in between leaves some jobs both ready and dead, and loses none.
         """
         replayed: set[str] = set()  # a job that dies again at once is met again, and stays
-        with self._walk(deletes=True) as walk:
-            for batch in walk.batches():
+        with self._scan(deletes=True) as scan:
+            for batch in scan.batches():
                 chosen: dict[str, tuple[Receipt, wire.Received]] = {}
                 for hold, received in batch:
                     if received.message.id not in replayed and selection.fits(received.letter):
                         chosen.setdefault(received.message.id, (hold, received))
                 if chosen:
-                    at = now_ms()  # from then on they wait, and what ends belongs to their new life
+                    at = now_ms()  # later outcomes belong to the replay
                     messages = [wire.without_history(received.message, at) for _, received in chosen.values()]
                     self._revoke(messages)
-                    self._producer().hand_over(flight_of(messages, self._names), self._timeout)
+                    self._producer().publish(batch_of(messages, self._names), self._timeout)
                     for queue, ids in _by_queue(received for _, received in chosen.values()):
                         self._record(Replayed(ids, queue, at))
-                    walk.delete([hold for hold, _ in chosen.values()])
+                    scan.delete([hold for hold, _ in chosen.values()])
                     replayed.update(chosen)
         return len(replayed)
 
     def _revoke(self, messages: Sequence[Message]) -> None:
-        if self._orders is not None:
-            revoke = partial(self._orders.revoke, messages=messages)
+        if self._control is not None:
+            revoke = partial(self._control.revoke, messages=messages)
             self._producer().link.run(revoke, self._timeout, "looking whether somebody wanted them cancelled")
 
     def drop(self, selection: Selection) -> int:
-        """Delete those that are meant."""
+        """Delete the selected dead letters."""
         count = 0
-        with self._walk(deletes=True) as walk:
-            for batch in walk.batches():
+        with self._scan(deletes=True) as scan:
+            for batch in scan.batches():
                 chosen = [(hold, received) for hold, received in batch if selection.fits(received.letter)]
-                walk.delete([hold for hold, _ in chosen])
+                scan.delete([hold for hold, _ in chosen])
                 for queue, ids in _by_queue(received for _, received in chosen):
                     self._record(Dropped(ids, queue, now_ms()))
                 count += len(chosen)
@@ -107,7 +97,7 @@ class DeadLetters:
 
 
 def _by_queue(letters: Iterable[wire.Received]) -> Iterable[tuple[str, list[str]]]:
-    """Return ids by their queues: those that a delay could not bring to theirs lie together."""
+    """Group ids by queue. Unroutable delayed messages of all queues share one dead-letter queue."""
     found: dict[str, list[str]] = {}
     for received in letters:
         found.setdefault(received.message.queue, []).append(received.message.id)

@@ -1,9 +1,8 @@
-"""One walk along the dead letters of a queue, from the oldest to the newest, over a connection of its own.
+"""Scans a queue's dead letters from oldest to newest, on its own connection.
 
-AMQP has no way to look at a message without taking it, nor at the next one before the first is settled. So a walk
-holds all that it reads, and at its end puts it back in order, in a way that no delivery limit counts (`copier.py`).
-If a walk is killed, the server requeues its letters and counts one delivery. A second walker would see only a part of
-the letters, so it waits until the first is done.
+A scan holds all that it reads. At the end it puts the letters back in order, without using up a delivery limit
+(`copier.py`). If it is killed, the server requeues them and counts one delivery. A concurrent scan would see only
+some letters, so it waits for the first.
 """
 
 from __future__ import annotations
@@ -22,8 +21,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.admin import verbatim
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, Receipt, requeue_all
 from dibs.brokers.rabbitmq.admin.copier import Copier
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, MAX_PREFETCH, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
@@ -34,43 +32,38 @@ from dibs.errors import BrokerBusy, BrokerError, UnknownQueue
 from dibs.model.url import Address
 from dibs.text.notices import warn
 
-#: The most letters that are handed on at a time.
+#: The most letters in a batch.
 _BATCH = 500
 #: How many letters a window has at first, and about how many bytes it may have.
 _FIRST_WINDOW = 100
 _WINDOW_BYTES = 16 * 1024 * 1024
-#: Windows double until they have this many letters. After that they grow by a quarter of what came: with more than
-#: 32 of them the server no longer puts letters back in order.
+#: Windows double up to this size, then grow by a quarter of the letters read. With more than 32 windows, the server
+#: no longer requeues in order.
 _DOUBLED = 4000
-#: The same where letters are deleted.
+#: The same limit for a scan that deletes.
 _DELETED = 1000
-#: How long to wait before asking again whether another walker is done.
+#: Seconds between attempts to get the lock.
 _PAUSE = 0.05
 
 
-class Walk(contextlib.AbstractContextManager["Walk"]):
-    """A walk that is under way while the block lasts."""
+class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
+    """A scan that lasts for one `with` block."""
 
     def __init__(
         self, queue: str, names: Names, address: Address, *, deletes: bool, may_declare: bool, timeout: float
     ) -> None:
-        """Connect.
+        """Connect and, if `may_declare`, lock the dead letters.
 
-        Args:
-            queue: whose dead letters.
-            names: of the namespace.
-            address: of the server.
-            deletes: some of the letters will be deleted.
-            may_declare: keep other walkers out, which takes a declare.
-            timeout: seconds that each step, and waiting for another walker, may take.
+        `deletes` says whether the caller will delete some. `timeout` applies to each step and to the lock, in
+        seconds.
         """
         self._queue = queue
         self._names = names
         self._name = names.dead(queue)
         self._timeout = timeout
         self._doing = f"reading the dead letters of {queue!r}"
-        #: One, or one for each window where letters are deleted: the server looks for what is acknowledged among
-        #: all that the channel holds. What is given back of several may change places, window by window.
+        #: A scan that deletes has one channel per window, because the server searches all of a channel's messages for
+        #: each acknowledgement. Its windows may be requeued out of order.
         self._channels: list[Channel] = []
         self._deletes = deletes
         self._browser = Browser(self._name)
@@ -92,7 +85,7 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Give back what was not deleted, in order where the walk ended as it should."""
+        """Put the remaining letters back. They keep their order unless the scan failed."""
         try:
             if kind is None or kind is GeneratorExit:  # the latter: the caller has seen enough
                 with contextlib.suppress(BrokerError):  # only the order is at stake
@@ -105,10 +98,7 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
                 self._close()
 
     def batches(self) -> Iterator[list[tuple[Receipt, wire.Received]]]:
-        """Yield the letters with what is needed to delete them, oldest first, until all that were there are through.
-
-        What was deleted is gone for good when this is at its end.
-        """
+        """Yield the letters with their receipts, oldest first. At the end, all deletions are confirmed."""
         while batch := self._link.run(self._take, self._timeout, self._doing):
             letters = {arrival.receipt: self._decode(arrival) for arrival in batch}
             duplicates = {hold for hold, received in letters.items() if self._is_duplicate(received)}
@@ -147,7 +137,7 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
             self._copier.close()
 
     def _is_duplicate(self, received: wire.Received) -> bool:
-        """Tell whether an identical letter came before, as it does after a walk was killed while it made copies."""
+        """Tell whether an identical letter came before, as it does after a scan was killed while it made copies."""
         if received.marks.put is None:
             return False  # another program may have sent the same message twice
         if self._copier is None or not all(channel.is_open for channel in self._channels):
@@ -165,30 +155,30 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         return wire.decode(data, body, queue, redelivered=True, make_id=partial(self._make_id, data, body))
 
     def _make_id(self, data: bytes, body: bytes) -> str:
-        """Return an id for a letter whose sender gave it none: the same one at each walk, so that it can be named.
+        """Return an id for a letter whose sender gave it none: the same one at each scan, so that it can be named.
 
         Letters with the same content are numbered. It does not matter which of them has which number.
         """
-        properties = fields.decode(verbatim.copy_of(data, lowers_priority=True))
+        properties = codec.decode(verbatim.copy_of(data, lowers_priority=True))
         properties["headers"] = dict(sorted(properties["headers"].items()))
         content = repr(properties).encode("utf-8", "backslashreplace") + body
         digest = hashlib.blake2b(content, digest_size=8).hexdigest()
         self._nameless[digest] += 1
         return f"nameless-{digest}-{self._nameless[digest]}"
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     async def _lock(self, connection: Connection) -> None:
-        """Wait until no other walker is here: an exclusive queue ends with its connection, however that ends."""
+        """Wait for other scans. The lock is an exclusive queue, which disappears with its connection."""
         name = self._names.walk(self._queue)
         deadline = asyncio.get_running_loop().time() + self._timeout
         while True:
             try:
                 await request(connection, "queue_declare", queue=name, exclusive=True, arguments=CLASSIC)
             except exceptions.ChannelClosedByBroker as error:
-                if error.reply_code == faults.ACCESS_REFUSED:
+                if error.reply_code == errors.ACCESS_REFUSED:
                     return  # without the right to declare it goes on unguarded
-                if error.reply_code != faults.LOCKED:
+                if error.reply_code != errors.LOCKED:
                     raise
             else:
                 return
@@ -222,11 +212,10 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         return batch
 
     async def _may_end(self, _: Connection) -> bool:
-        """Tell whether the server would put all back where it was; take more where it would not.
+        """Tell whether ending now keeps the order. If not, read another window.
 
-        It keeps what was given back in a line of its own, in front of what nobody has taken yet, and adds to its
-        end. So whoever takes the first of that line and gives it back must have taken all of it. Copies go to the
-        end of the queue, so they keep the order only if every letter is copied.
+        The server keeps requeued messages in a separate line at the front and appends to it, so a scan must read that
+        whole line. Copies go to the end of the queue, so a scan that copies must read every letter.
         """
         if self._is_over or (self._browser.is_fresh and self._copier is None):
             return True
@@ -235,10 +224,9 @@ class Walk(contextlib.AbstractContextManager["Walk"]):
         return False
 
     async def _fill(self) -> None:
-        """Take the next window of letters, by a consumer of its own: how many one may hold can't be changed later.
+        """Read the next window, then cancel its consumer.
 
-        It is cancelled at once, keeping what it holds: else it would be given more when something is deleted, and,
-        when the walk ends, what others gave back: that is then no longer in order.
+        An active consumer would receive more after each deletion, and would disturb the order of the final requeue.
         """
         browser, channel = self._browser, self._channels[-1]
         channel.check()

@@ -1,7 +1,6 @@
-"""Looks at what there is in a server, for `dibs doctor`. Changes nothing, on a connection of its own.
+"""Collects facts about a server for `dibs doctor`, on its own connection. Changes nothing.
 
-Rights and forms are found out by asking for what the server refuses whatever the answer: it says first what is not
-allowed, then what does not fit. Knows facts, not what is wrong with them.
+Permissions are tested with requests that cannot succeed: the server checks permissions before arguments.
 """
 
 from __future__ import annotations
@@ -18,10 +17,8 @@ from pika import exceptions
 
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.admin.browser import requeue_all
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp import login
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter, request
+from dibs.brokers.rabbitmq.amqp import codec, errors, login
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each
@@ -38,44 +35,33 @@ _ALARM_TIMEOUT = 3.0
 _LEADER_TIMEOUT, _CLOSE_TIMEOUT = 5.0, 2.0
 #: Seconds for all questions, once the server has answered: they take dozens of round trips.
 _LONGEST = 60.0
-#: The server refuses both, behind its look at the rights: a queue is not made, nothing is consumed.
+#: Invalid arguments, which the server rejects after it has checked the permissions.
 _NO_QUEUE = {"x-expires": 0}
 _NO_CONSUMER = {"x-priority": "none"}
 _DIFFERENCE = re.compile(r"inequivalent arg '([^']+)' for .*?: received (.*?) but current is (.*)", re.DOTALL)
 
 
 class _Reply(NamedTuple):
-    """What the server said to one method: a refusal, or code 0."""
+    """The server's answer to one request. Code 0 means success."""
 
     code: int
     text: str
 
 
-class Examination:
-    """One look at one namespace."""
+class Diagnosis:
+    """Examines one namespace."""
 
     def __init__(
         self, address: Address, names: Names, queues: Sequence[Queue], *, streams: Mapping[str, Mapping[str, Any]]
     ) -> None:
-        """Look at nothing yet.
-
-        Args:
-            address: of the server.
-            names: of the namespace.
-            queues: that are looked at.
-            streams: those of the ledger by name, with the arguments that they ought to have; none: it is not used.
-        """
+        """`streams` has the expected arguments of each ledger stream. It is empty with `ledger=off`."""
         self._address = address
         self._names = names
         self._queues = queues
         self._streams = streams
 
     def look(self, timeout: float) -> ServerFacts:
-        """Return what there is.
-
-        Raises:
-            BrokerError: the server can't be reached, or lets this login do nothing.
-        """
+        """Return the facts. Raises a BrokerError if the server is unreachable or refuses the login."""
         link = Link(self._address, "doctor")
         try:
             link.run(Channel.open, timeout, "being examined")
@@ -83,7 +69,7 @@ class Examination:
         finally:
             link.close()
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     async def _look(self, connection: Connection) -> ServerFacts:
         names = self._names
@@ -135,7 +121,7 @@ class Examination:
         return depths, unavailable
 
     async def _compare(self, connection: Connection, queue: Queue, existing: Collection[str]) -> list[Difference]:
-        """Declare a queue that is there as dibs would, and its dead letters: the server says what differs."""
+        """Redeclare an existing queue and its dead-letter queue, so that the server reports any difference."""
         stored, dead = _pair(self._names, queue)
         found = [await _work_queue_difference(connection, stored, queue.type)]
         if dead in existing:
@@ -145,7 +131,7 @@ class Examination:
     async def _denials(
         self, connection: Connection, there: Sequence[Queue], streams: Sequence[str], exchanges: Sequence[str]
     ) -> list[Denial]:
-        """Return what a worker of these queues, or whoever asks it how it is, needs and this login lacks."""
+        """Return the permissions that workers and roll calls need and this login lacks."""
         names = self._names
         stored = [names.stored(queue.name) for queue in there]
         asked = [_denial(connection, "write", names.exchange)]
@@ -160,7 +146,7 @@ class Examination:
     async def _levels(
         self, connection: Connection, existing: Collection[str], unavailable: Collection[str]
     ) -> tuple[list[str], list[Difference]]:
-        """Return the delay levels that are missing, and those of another form."""
+        """Return the delay levels that are missing, and those with other arguments."""
         levels = [self._names.level(number) for number in range(LEVELS)]
         is_whole = [
             name in unavailable or (name in existing and await _has_exchange(connection, name)) for name in levels
@@ -199,7 +185,7 @@ async def _check_leader(shared: Connection, name: str) -> None:
         if await asyncio.wait_for(channel.get(name), _LEADER_TIMEOUT):  # it arrived just now
             await requeue_all(channel, name)
     except (exceptions.AMQPError, TimeoutError) as error:
-        if isinstance(error, TimeoutError) or faults.code_of(error) == faults.INTERNAL_ERROR:
+        if isinstance(error, TimeoutError) or errors.code_of(error) == errors.INTERNAL_ERROR:
             raise BrokerUnavailable(f"Queue {name!r} has no leader. Most of its replicas must be running.") from error
     finally:
         await connection.shut_down(_CLOSE_TIMEOUT)
@@ -210,21 +196,21 @@ async def _try(connection: Connection, method: str, **arguments: Any) -> _Reply:
     try:
         await request(connection, method, **arguments)
     except exceptions.ChannelClosedByBroker as error:
-        return _Reply(faults.code_of(error), faults.text_of(error))
+        return _Reply(errors.code_of(error), errors.text_of(error))
     return _Reply(0, "")
 
 
 async def _has_exchange(connection: Connection, name: str) -> bool:
-    return (await _try(connection, "exchange_declare", exchange=name, passive=True)).code != faults.NOT_FOUND
+    return (await _try(connection, "exchange_declare", exchange=name, passive=True)).code != errors.NOT_FOUND
 
 
 async def _difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
     reply = await _try(connection, "queue_declare", queue=name, durable=True, arguments=arguments)
-    if reply.code != faults.PRECONDITION_FAILED or (said := _DIFFERENCE.search(reply.text)) is None:
-        return None  # it is as it should be; or this login may not ask, which `denials` tells
+    if reply.code != errors.PRECONDITION_FAILED or (said := _DIFFERENCE.search(reply.text)) is None:
+        return None  # it matches, or `_denials` reports the missing permission
     argument, wanted, found = said.group(1), _value(said[2]), _value(said[3])
     if argument == "x-queue-type" and found == "none":
-        found = "classic"  # what a queue is that says nothing
+        found = "classic"  # the default type
     return Difference(name=name, argument=argument, wanted=wanted, found=found)
 
 
@@ -240,7 +226,7 @@ async def _work_queue_difference(connection: Connection, name: str, wanted_type:
 
 
 async def _stream_difference(connection: Connection, name: str, arguments: Mapping[str, Any]) -> Difference | None:
-    """Compare a stream, its type first: of several differences the server tells one only."""
+    """Compare a stream, its type first, because the server reports only one difference."""
     other = await _difference(connection, name, STREAM)
     if other is not None and other.argument == "x-queue-type":
         return other
@@ -254,7 +240,7 @@ def _value(text: str) -> str:
 
 
 async def _denial(connection: Connection, right: Right, name: str) -> Denial | None:
-    """Ask for what takes this right, and can't be done besides."""
+    """Test a permission with a request that has no effect."""
     match right:
         case "configure":
             ask = partial(_try, connection, "queue_declare", queue=name, durable=True, arguments=_NO_QUEUE)
@@ -266,15 +252,15 @@ async def _denial(connection: Connection, right: Right, name: str) -> Denial | N
             key = os.urandom(8).hex()
             ask = partial(_try, connection, "exchange_unbind", destination=name, source="amq.fanout", routing_key=key)
     reply = await ask()
-    is_denied = reply.code == faults.ACCESS_REFUSED and f"'{name}'" in reply.text
+    is_denied = reply.code == errors.ACCESS_REFUSED and f"'{name}'" in reply.text
     return Denial(right=right, name=name) if is_denied else None
 
 
 async def _denial_to_bind(connection: Connection, exchange: str, written: str) -> Denial | None:
-    """Ask for what takes the right to read an exchange: there is no such binding either."""
+    """Test the read permission of an exchange by removing a binding that does not exist."""
     key = os.urandom(8).hex()
     reply = await _try(connection, "exchange_unbind", destination=written, source=exchange, routing_key=key)
-    is_denied = reply.code == faults.ACCESS_REFUSED and f"'{exchange}'" in reply.text
+    is_denied = reply.code == errors.ACCESS_REFUSED and f"'{exchange}'" in reply.text
     return Denial(right="read", name=exchange) if is_denied else None
 
 
@@ -283,15 +269,15 @@ def _ignore(*_: Any) -> None:
 
 
 async def _alarm(connection: Connection, exchange: str) -> str | None:
-    """Publish what leads nowhere, and return what the server says where it takes nothing; None: it takes it."""
+    """Publish an unroutable message. Return the reason if the server blocks it."""
     said: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
 
     tell = partial(resolve, said)
     connection.watch_alarms(tell)
     publisher = await Publisher[None].open(connection, lambda *_: None, lambda: tell(None))
     publisher.channel.watch(lambda _: tell(None))  # the server refused the message, so it has read it
-    header = fields.encode({"app_id": "dibs"})
-    publisher.publish([(Letter(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b""), None)])
+    header = codec.encode({"app_id": "dibs"})
+    publisher.publish([(Envelope(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b""), None)])
     try:
         async with asyncio.timeout(_ALARM_TIMEOUT):
             return await said

@@ -1,6 +1,6 @@
-"""Asks RabbitMQ's management API for what AMQP does not tell, for `dibs doctor`. Reads only.
+"""Reads policies, alarms and timeouts from RabbitMQ's management API, for `dibs doctor`.
 
-It is looked for where it usually is: at the port of AMQP plus 10,000, with the same login.
+The API is expected at the AMQP port plus 10,000, with the same login.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _PORT_OFFSET = 10000
 
 
 class _Unavailable(Exception):
-    """It is not there, or does not let this login in."""
+    """The API is missing or refuses this login."""
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -33,7 +33,7 @@ class _Named(msgspec.Struct, frozen=True):
 
 
 class _QueueRow(msgspec.Struct, frozen=True):
-    """What the API says of a queue, as far as it is read here."""
+    """The fields of a queue that dibs reads."""
 
     name: str
     policy: str | None = None
@@ -42,10 +42,10 @@ class _QueueRow(msgspec.Struct, frozen=True):
 
 
 class _ConsumerRow(msgspec.Struct, frozen=True):
-    """What the API says of a consumer, as far as it is read here."""
+    """The fields of a consumer that dibs reads."""
 
     queue: _Named
-    #: Milliseconds. Not told by older releases.
+    #: Milliseconds. Older releases omit it.
     consumer_timeout: int | str | None = None
 
 
@@ -58,13 +58,7 @@ class _Health(msgspec.Struct, frozen=True):
 
 
 def ask(address: Address, names: Names, queues: Collection[str]) -> tuple[ManagementFacts | None, str]:
-    """Return what it says, or None and why it was not asked.
-
-    Args:
-        address: of the server, by AMQP.
-        names: of the namespace.
-        queues: those that are looked at, as they are stored, besides dibs' own.
-    """
+    """Return the facts about `queues` (their full names) and dibs' own queues, or None and the reason."""
     try:
         with_own = {*queues, *(f"{queue}.dead" for queue in queues)}
         return _ask(address, names, with_own), ""
@@ -131,7 +125,7 @@ def _alarms(body: bytes) -> list[str]:
 
 
 class _Api:
-    """One connection to it."""
+    """One connection to the API."""
 
     def __init__(self, connection: http.client.HTTPConnection, headers: dict[str, str]) -> None:
         self._connection = connection
@@ -140,7 +134,7 @@ class _Api:
         self.clock_offset: float | None = None
 
     def get(self, path: str, *, others: Collection[int] = ()) -> bytes:
-        """Return the body of an answer; those with other codes than 200 only where they are named."""
+        """Return a response's body. Its status must be 200 or one of `others`."""
         self._connection.request("GET", path, headers=self._headers)
         answer = self._connection.getresponse()
         body = answer.read()

@@ -1,8 +1,7 @@
-"""Taking all that is in a queue of the server, on a channel of its own, while others publish to it and consume.
+"""Reads a queue for `dibs move` while other clients publish to it and consume from it.
 
-What is taken stays unacknowledged until it is let go of. All else goes back when the haul ends, however it ends: in
-its order and with what is left of its time, as one channel with at most 32 consumers gives it back. (Messages that
-were to wait 6 s waited 6.0 s, on 3.10.8 and 4.0.5, though a consumer that was killed had them for 3 of these.)
+Messages that are not acknowledged return to the queue when the reader ends, even if it is killed. They keep their
+order and their remaining delay.
 """
 
 from __future__ import annotations
@@ -17,19 +16,19 @@ from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.moving.ends import BATCH, BATCH_BYTES
 
-#: How many the server may send before anybody knows how large they are, then how many and about how many bytes.
+#: The prefetch before message sizes are known, and its later limits in messages and bytes.
 _FIRST_AHEAD, _AHEAD, _AHEAD_BYTES = 50, 1000, 16 * 1024 * 1024
 #: The most consumers whose messages the server requeues in order.
 _MOST_CONSUMERS = 32
 
 
-class Haul:
-    """The messages of one queue. Everything runs on the I/O thread."""
+class MoveReader:
+    """Reads one queue with a sliding window, on its own channel. Runs on the I/O thread."""
 
     def __init__(self, channel: Channel, name: str, count: int) -> None:
         self.channel = channel
         self._name = name
-        #: How many there were at the beginning: who publishes without end is not waited for.
+        #: The queue's depth at the start. The reader does not wait for later messages.
         self._expected = count
         self._browser = Browser(name)
         #: The tags of the messages that `take` returned and that are not acknowledged, in order.
@@ -40,24 +39,24 @@ class Haul:
         self.is_over = False
 
     @classmethod
-    async def open(cls, connection: Connection, name: str) -> Haul | None:
-        """Begin to take from that queue; None: there is none of that name."""
+    async def open(cls, connection: Connection, name: str) -> MoveReader | None:
+        """Start reading a queue. Return None if it does not exist."""
         channel = await Channel.open(connection)
         declared = await channel.look(name)
         if declared is None:
             return None
-        haul = cls(channel, name, declared.message_count)
+        reader = cls(channel, name, declared.message_count)
         if not declared.message_count:  # a quorum queue that is slow to answer is reported as empty too
-            if not await haul._browser.poll(channel):
-                haul.is_over = True
-                return haul
+            if not await reader._browser.poll(channel):
+                reader.is_over = True
+                return reader
             declared = await channel.call(channel.raw.queue_declare, queue=name, passive=True)
-            haul._expected = 1 + declared.message_count
-        await haul._widen(_FIRST_AHEAD)
-        return haul
+            reader._expected = 1 + declared.message_count
+        await reader._widen(_FIRST_AHEAD)
+        return reader
 
     async def take(self) -> list[Browsed]:
-        """Return what came, up to a batch; nothing: look at `is_over`."""
+        """Return the next batch. An empty batch means the end only if `is_over` is set."""
         self.channel.check()
         if self.is_over:
             return self._next_batch()
@@ -71,7 +70,7 @@ class Haul:
         return self._next_batch()
 
     async def let_go(self, tags: Collection[int]) -> None:
-        """Acknowledge; returns when the queue has seen it, so that nothing of it can come back."""
+        """Acknowledge messages, and wait until the queue has processed that."""
         self.channel.check()
         first = [tag for tag, _ in zip(self._in_hand, tags, strict=False)]
         is_one = set(first) == set(tags)
@@ -86,7 +85,7 @@ class Haul:
         await self._browser.flush_acknowledgements(self.channel, is_single=is_one, keeps=not self.is_over)
 
     async def close(self) -> None:
-        """Give back what is still held."""
+        """Requeue the unacknowledged messages."""
         with contextlib.suppress(exceptions.AMQPError):  # then the server has taken it back
             await requeue_all(self.channel, self._name)
 
@@ -105,7 +104,7 @@ class Haul:
         return batch
 
     async def _look_ahead(self) -> None:
-        """Let the server send more where what is held leaves too little room: a consumer's own can't be widened."""
+        """Add a consumer if the held messages leave too little prefetch."""
         ahead = max(1, min(_AHEAD, self._browser.fitting(_AHEAD_BYTES))) if self._browser.count else 0
         room = self._capacity - len(self._in_hand)
         if self._browser.consumers < _MOST_CONSUMERS and room < ahead:
@@ -116,7 +115,7 @@ class Haul:
         self._capacity += window
 
     async def _look_if_over(self) -> None:
-        """Take no more, if all that there was has come, or the queue is empty; what is on its way still comes."""
+        """Stop consuming if the expected messages have arrived or the queue is empty."""
         browser, has_room = self._browser, len(self._in_hand) < self._capacity
         if browser.count < self._expected and await browser.has_more(self.channel, has_room=has_room):
             return

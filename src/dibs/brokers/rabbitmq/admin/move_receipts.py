@@ -1,4 +1,4 @@
-"""Looking in the ledger's stream for jobs that a mover which died had brought."""
+"""Searches the ledger stream for jobs that an interrupted move has already stored."""
 
 from __future__ import annotations
 
@@ -14,22 +14,18 @@ from dibs.moving.ends import Piece, began
 _SKEW = 600.0
 
 
-class Proof:
-    """What the ledger says of doubtful pieces that have a mark."""
+class MoveReceipts:
+    """The ledger's evidence for jobs whose move is in doubt."""
 
     def __init__(self, pieces: Sequence[Piece]) -> None:
         self._wanted = {piece.id: piece for piece in pieces if piece.mark}
         self._marks = {piece.mark for piece in self._wanted.values()}
         self._begun: set[int] = set()
-        #: Ids of those that are stored here, or were.
+        #: The ids of the jobs that arrived.
         self.found: set[str] = set()
 
     async def search(self, connection: Connection, name: str) -> None:
-        """Read the stream from about the time on at which the first of these moves began.
-
-        Raises:
-            AMQPError: there is no such stream, or the connection was lost.
-        """
+        """Read the stream from the start of the earliest move. Raises as `StreamReader.open` does."""
         if not self._marks:
             return
         age = max(0.0, now_ms() / 1000 - began(min(self._marks))) + _SKEW
@@ -45,7 +41,7 @@ class Proof:
                         self._begun.add(mark)
                         self.found |= {each for each in ids if self._has(each, mark)}
                     case entries.Ended(id=job) if job in self._wanted:
-                        # A run that began behind the move; a late word of an earlier one has an earlier attempt.
+                        # The job ran after the move. A late entry of an earlier run has a lower attempt.
                         piece = self._wanted[job]
                         if piece.mark in self._begun and entry.attempt >= piece.message.attempt:
                             self.found.add(job)

@@ -1,6 +1,6 @@
-"""RabbitMQ as the source of `dibs move`. See `dibs.moving.ends` for what each verb promises.
+"""RabbitMQ as the source of `dibs move`. `dibs.moving.ends` has the contract.
 
-It has no marks: what a mover held when it died is back in its queue, flagged as given out before.
+It needs no marks: if a move is killed, the server requeues its messages and flags them as redelivered.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ import msgspec
 from dibs.brokers.contract import QueueInfo
 from dibs.brokers.rabbitmq.admin.browser import Browsed
 from dibs.brokers.rabbitmq.admin.copier import Copier
-from dibs.brokers.rabbitmq.admin.move_reader import Haul
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.control import Orders
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.topology import LEVELS, LOST, Names, counts_requeues
@@ -46,7 +46,7 @@ _T = TypeVar("_T")
 
 
 class RabbitSource:
-    """The messages of one namespace, to be taken away."""
+    """Takes the jobs of one namespace."""
 
     mark = 0
 
@@ -62,17 +62,9 @@ class RabbitSource:
         may_declare: bool,
         timeout: float,
     ) -> None:
-        """Connect.
+        """Connect. `timeout` applies to each step, in seconds.
 
-        Args:
-            address: of the server.
-            names: of the namespace.
-            count: `Broker.queues`.
-            workers: `Ledger.workers`.
-            record: has the ledger told.
-            streams: of the ledger, where what is cancelled can be read; None: there is none.
-            may_declare: keep other movers out, which takes a declare.
-            timeout: seconds that each step may take.
+        `count` is `Broker.queues`, `workers` is `Ledger.workers`, and `record` writes to the ledger.
         """
         self._names = names
         self._count = count
@@ -82,25 +74,25 @@ class RabbitSource:
         self._timeout = timeout
         self._address = address
         self._link = Link(address, "mover")
-        self._haul: Haul | None = None
-        #: What the target refused of the current haul.
+        self._reader: MoveReader | None = None
+        #: The current reader's messages that the target refused.
         self._refused: list[Browsed] = []
-        self._orders = None if streams is None else Orders(streams, lambda: None)
+        self._control = None if streams is None else ControlState(streams, lambda: None)
 
     @property
     def place(self) -> str:
-        """A queue that exists here alone, for as long as this is open; the address where none may be made."""
+        """Identifies the source by a temporary queue, or by its address if it may not declare one."""
         name = self._names.move(os.urandom(6).hex())
         return f"amqp queue {name}" if self._declare(name) else f"amqp url {self._address.masked}"
 
     def begin(self) -> None:
-        """Keep other movers out until `close`: an exclusive queue ends with its connection, however that ends."""
+        """Lock out other moves until `close`, with an exclusive queue."""
         self._declare(self._names.move())
-        if self._orders is not None:
-            self._run(self._orders.follow)
+        if self._control is not None:
+            self._run(self._control.follow)
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
-        """Return what there is of each queue. What is delayed can't be counted: it lies with that of all others."""
+        """Count each queue's jobs. Delayed jobs cannot be counted, because all queues share the delay levels."""
         found = {info.name: info for info in self._count(names) if info.name != LOST}
         for name in names:
             if name not in found:
@@ -112,7 +104,7 @@ class RabbitSource:
         }
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:
-        """Return what the workers say of themselves; nothing where they can't be asked."""
+        """Count the running jobs by a roll call. The counts are None without a ledger."""
         try:
             snapshots = self._workers()
         except LedgerUnavailable:
@@ -123,12 +115,12 @@ class RabbitSource:
         return {queue: held[queue] for queue in queues}
 
     def doubtful(self, queues: Collection[str]) -> Generator[list[Piece]]:
-        """Yield nothing: what a mover that died had is in its queue again, among the others."""
+        """Yield nothing: the messages of a killed move are back in their queue."""
         del queues
         yield from ()
 
     def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
-        """Yield what is in that state, queue by queue, the delayed level by level from the longest on."""
+        """Yield the jobs in a state, by queue. Delayed jobs come by level, the longest first."""
         match state:
             case "ready":
                 for queue in queues:
@@ -144,39 +136,39 @@ class RabbitSource:
                     yield from self._take(self._names.dead(queue), [queue], is_dead=True)
 
     def let_go(self, pieces: Sequence[Piece]) -> list[str]:
-        """Acknowledge them. A job that was cancelled lies in its queue until a worker has it: see which are."""
-        haul = self._haul
-        assert haul is not None  # they came out of it
-        self._run(lambda _: haul.let_go([piece.hold.tag for piece in pieces]))
+        """Acknowledge moved jobs, and return the ids of those that have a cancel request."""
+        reader = self._reader
+        assert reader is not None  # they came out of it
+        self._run(lambda _: reader.let_go([piece.hold.tag for piece in pieces]))
         for queue in {piece.message.queue for piece in pieces}:
             gone = [piece for piece in pieces if piece.message.queue == queue]
             # Not before they are due: to the ledger it would be another life of theirs that was dropped.
             at = max(now_ms(), *(piece.message.due or 0 for piece in gone))
             self._record(entries.Dropped([piece.id for piece in gone], queue, at))
-        orders = self._orders
-        return [] if orders is None else [piece.id for piece in pieces if orders.means(piece.message)]
+        control = self._control
+        return [] if control is None else [piece.id for piece in pieces if control.means(piece.message)]
 
     def give_back(self, pieces: Sequence[Piece]) -> None:
-        """Put them back when the haul ends."""
+        """Requeue these jobs when the reader ends."""
         self._refused += [piece.hold for piece in pieces]
 
     def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
         """Do nothing: they go back, and are flagged."""
 
     def close(self) -> None:
-        """Let go of the connection."""
+        """Close the connection."""
         self._link.close()
 
     def _take(
         self, name: str, queues: Sequence[str], *, is_level: bool = False, is_dead: bool = False
     ) -> Generator[list[Piece]]:
-        haul = self._haul = self._run(partial(Haul.open, name=name))
-        if haul is None:
+        reader = self._reader = self._run(partial(MoveReader.open, name=name))
+        if reader is None:
             return
         try:
             while True:
-                arrivals = self._run(lambda _: haul.take())
-                if not arrivals and haul.is_over:
+                arrivals = self._run(lambda _: reader.take())
+                if not arrivals and reader.is_over:
                     break
                 pieces = []
                 for arrival in arrivals:
@@ -184,12 +176,12 @@ class RabbitSource:
                     if queue in queues:  # else it stays where it is: it is held until the end
                         pieces.append(_piece(arrival, queue, is_dead=is_dead))
                 yield from apart(pieces)
-            if self._refused and not is_level and counts_requeues(haul.channel.connection):
+            if self._refused and not is_level and counts_requeues(reader.channel.connection):
                 self._replace_refused(name)  # in a delay level, a copy would wait from the start
         finally:
             self._refused.clear()
             with contextlib.suppress(BrokerError):  # then the server has taken back what was held
-                self._run(lambda _: haul.close())
+                self._run(lambda _: reader.close())
 
     def _replace_refused(self, name: str) -> None:
         """Replace refused messages by copies. Every round takes them again, which would use up a delivery limit."""
@@ -203,7 +195,7 @@ class RabbitSource:
             warn(f"This move counted towards the delivery limit of the messages that stay in {name!r}. {error}")
 
     def _declare(self, name: str) -> bool:
-        """Make an exclusive queue; False: this user may not."""
+        """Declare an exclusive queue. Return False if that is not permitted."""
         if not self._may_declare:
             return False
         try:
@@ -211,7 +203,7 @@ class RabbitSource:
         except AccessRefused:
             return False
         except BrokerError as error:
-            if faults.code_of(error.__cause__) == faults.LOCKED:
+            if errors.code_of(error.__cause__) == errors.LOCKED:
                 raise BrokerBusy(
                     f"Somebody else is moving jobs from {self._link.location}. Wait until they are done."
                 ) from error

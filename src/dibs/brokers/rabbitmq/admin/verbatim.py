@@ -6,7 +6,7 @@ import struct
 from collections.abc import Mapping
 from typing import Any
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
+from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.queues.topology import HIGH_PRIORITY
 
 # The flags of properties. Those without a fixed size, except for the headers, are short strings.
@@ -69,14 +69,14 @@ def _split_table(table: bytes) -> dict[bytes, bytes]:
     values, offset = {}, 0
     while offset < len(table):
         start = offset + 1 + table[offset]
-        _, end = fields.decode_value(table, start, 0)
+        _, end = codec.decode_value(table, start, 0)
         values[table[offset + 1 : start]] = table[start:end]
         offset = end
     return values
 
 
 def _read(value: bytes) -> Any:
-    return fields.decode_value(value, 0, 0)[0]
+    return codec.decode_value(value, 0, 0)[0]
 
 
 def _as_table(value: Any) -> dict[str, Any]:
@@ -84,4 +84,4 @@ def _as_table(value: Any) -> dict[str, Any]:
 
 
 def _encode(headers: Mapping[str, Any]) -> dict[bytes, bytes]:
-    return _split_table(_split_properties(fields.encode({"headers": headers}))[_HEADERS][4:])
+    return _split_table(_split_properties(codec.encode({"headers": headers}))[_HEADERS][4:])

@@ -1,4 +1,4 @@
-"""What goes on beside the rest on an I/O thread, and nobody waits for."""
+"""Background tasks on an I/O thread, and callbacks to it from other threads."""
 
 from __future__ import annotations
 
@@ -8,22 +8,21 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 
-class Chores:
-    """Those of one object. All of it on its I/O thread."""
+class BackgroundTasks:
+    """Keeps tasks alive until they end. The event loop has only weak references to them."""
 
     def __init__(self) -> None:
-        #: The loop itself keeps no hold of them.
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, work: Coroutine[Any, Any, None]) -> None:
-        """Have `work` done, some time soon."""
+        """Run `work` without waiting for it."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
 
-def come_back(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
-    """Return a call that other threads may make, and that is run on the loop of this one."""
+def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Callable[[], None]:
+    """Return a thread-safe callback that runs `function` on the current event loop."""
     loop = asyncio.get_running_loop()
 
     def call() -> None:

@@ -13,8 +13,7 @@ import msgspec
 from pika import exceptions, spec
 from pika.channel import Channel as PikaChannel
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 
 #: The largest prefetch that AMQP can express.
@@ -23,12 +22,12 @@ MAX_PREFETCH = 65535
 CLASSIC = {"x-queue-type": "classic"}
 
 
-class Letter(msgspec.Struct, frozen=True):
+class Envelope(msgspec.Struct, frozen=True):
     """One message, ready to be published."""
 
     exchange: str
     routing_key: str
-    #: The properties, as `fields.encode` returns them.
+    #: The properties, as `codec.encode` returns them.
     header: bytes
     body: bytes
     #: Names the message in errors. It is not published.
@@ -40,9 +39,9 @@ class Channel:
 
     def __init__(self, connection: Connection, raw: PikaChannel) -> None:
         self.connection = connection
-        #: pika's own, for the methods that `call` takes and those that have no answer.
+        #: pika's channel, for `call` and for methods without an answer.
         self.raw = raw
-        #: What closed it, once it is closed.
+        #: Why it closed; None while it is open.
         self.reason: Exception | None = None
         self._answers: set[asyncio.Future[Any]] = set()
         self._watchers: list[Callable[[Exception], None]] = []
@@ -70,7 +69,7 @@ class Channel:
             raise self.reason or exceptions.ChannelWrongStateError("The channel is closed.")
 
     def watch(self, on_close: Callable[[Exception], None]) -> None:
-        """Have `on_close` called with the reason when the channel ends, unless `close` ended it."""
+        """Call `on_close` with the reason when the channel ends, unless `close` ended it."""
         self._watchers.append(on_close)
 
     async def call(self, method: Callable[..., Any], **arguments: Any) -> Any:
@@ -84,8 +83,8 @@ class Channel:
             self._answers.discard(answer)
 
     async def cancel(self, consumers: Sequence[str]) -> None:
-        """End consumers, all in one go: else what comes back from one goes to the next, and on; each is counted."""
-        # The server has said of the others that they ended, and would not answer.
+        """Cancel consumers together. Otherwise a requeued message passes through each, and each return is counted."""
+        # The server has already cancelled the others and would not answer.
         known = [tag for tag in consumers if tag in self.raw.consumer_tags]
         for tag in known[:-1]:
             self.raw.basic_cancel(tag)
@@ -94,16 +93,16 @@ class Channel:
             await self.call(self.raw.basic_cancel, consumer_tag=tag)
 
     async def look(self, queue: str) -> Any | None:
-        """Return what the server counts in `queue`; None: there is none of that name, and the channel is closed."""
+        """Return the server's counts for `queue`. If it does not exist, return None; the channel is then closed."""
         try:
             return await self.call(self.raw.queue_declare, queue=queue, passive=True)
         except exceptions.ChannelClosedByBroker as error:
-            if error.reply_code == faults.NOT_FOUND:
+            if error.reply_code == errors.NOT_FOUND:
                 return None
             raise
 
     async def get(self, queue: str) -> tuple[Any, Any, bytes] | None:
-        """Return the next message of `queue` (method, properties, body), unacknowledged; None: it is empty."""
+        """Return the next message (method, properties, body) unacknowledged, or None if the queue is empty."""
         answer: asyncio.Future[tuple[Any, Any, bytes] | None] = asyncio.get_running_loop().create_future()
         self._answers.add(answer)
 
@@ -125,34 +124,29 @@ class Channel:
         """Wait for the deliveries that the server's channel has ready. Set the prefetch again before you consume."""
         await self.call(self.raw.basic_qos, prefetch_count=MAX_PREFETCH)
 
-    def frames(self, letters: Sequence[Letter], *, is_mandatory: bool = True) -> bytes:
-        """Return what publishes letters, to be written as it is."""
+    def frames(self, envelopes: Sequence[Envelope], *, is_mandatory: bool = True) -> bytes:
+        """Return the frames that publish these messages, for one write. pika would write three times per message."""
         number, frame_bytes = self.raw.channel_number, self.connection.params.frame_max
         frames: list[bytes] = []
-        for letter in letters:
-            frames.append(fields.publish_frame(number, letter.exchange, letter.routing_key, is_mandatory))
-            frames += fields.content_frames(number, letter.header, letter.body, frame_bytes)
+        for envelope in envelopes:
+            frames.append(codec.publish_frame(number, envelope.exchange, envelope.routing_key, is_mandatory))
+            frames += codec.content_frames(number, envelope.header, envelope.body, frame_bytes)
         return b"".join(frames)
 
     def acknowledge(self, span: int, tags: Sequence[int]) -> None:
-        """Let go of deliveries, in one write: pika's way takes a turn of the loop and three system calls.
-
-        Args:
-            span: the tag up to which all are acknowledged; 0: none.
-            tags: those that are acknowledged on their own.
-        """
+        """Acknowledge all deliveries up to the tag `span` (0 for none) and each of `tags`, in one write."""
         number = self.raw.channel_number
-        frames = [fields.ack_frame(number, span, is_multiple=True)] if span else []
-        frames += [fields.ack_frame(number, tag) for tag in tags]
+        frames = [codec.ack_frame(number, span, is_multiple=True)] if span else []
+        frames += [codec.ack_frame(number, tag) for tag in tags]
         self.connection.write(b"".join(frames))
 
-    def give_back(self, tags: Sequence[int]) -> None:
-        """Have deliveries handed out again, in one write."""
+    def requeue(self, tags: Sequence[int]) -> None:
+        """Requeue deliveries in one write."""
         number = self.raw.channel_number
-        self.connection.write(b"".join(fields.give_back_frame(number, tag) for tag in tags))
+        self.connection.write(b"".join(codec.requeue_frame(number, tag) for tag in tags))
 
     async def close(self) -> None:
-        """Close it. All that was sent on it before has then been done by the server."""
+        """Close the channel and wait until the server has processed all its commands."""
         self._watchers.clear()
         if not self.is_open:
             return

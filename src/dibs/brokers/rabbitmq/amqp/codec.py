@@ -1,8 +1,7 @@
-"""The AMQP 0-9-1 form of messages: properties to bytes and back, and the frames of a publish.
+"""Encodes and decodes AMQP 0-9-1 message properties, and builds frames.
 
-Why not pika's own: it raises while reading a timestamp outside datetime's range or a NaN, which kills the
-connection, and the message comes back for ever; it turns every float header into an int; and it can't write
-a float. Reading here never fails. It knows AMQP's types only, nothing of what dibs puts into them.
+pika's codec raises on a NaN or an out-of-range timestamp, reads floats as integers, and cannot write floats. Decoding
+here never fails.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from collections.abc import Callable, Mapping
 from decimal import Decimal
 from typing import Any
 
-#: The properties in wire order, each with the bit that says that it is there.
+#: The properties in wire order, each with its presence flag.
 _FLAGS = {
     "content_type": 1 << 15,
     "content_encoding": 1 << 14,
@@ -34,8 +33,7 @@ _FLAGS = {
 #: Longest text of a string property, in bytes: its length is one byte.
 SHORT_STRING_BYTES = 255
 
-#: Tables and lists are read so deep and no deeper. A frame has room for 26,000 levels, Python's stack has not; and
-#: what was read is to be written again, from wherever the stack stands then.
+#: The deepest nesting that is decoded. A frame can hold 26,000 levels, which would overflow Python's stack.
 _DEEPEST = 64
 
 #: Type, channel and size of a frame. Its payload follows, and the byte 0xCE.
@@ -61,9 +59,9 @@ _NUMBERS = {
 
 
 def encode(properties: Mapping[str, Any]) -> bytes:
-    """Return properties as the payload of a content header frame, behind its sizes.
+    """Encode properties for a content header frame.
 
-    `headers` is a table, `delivery_mode`, `priority` and `timestamp` are numbers, all others are text.
+    `headers` is a table. `delivery_mode`, `priority` and `timestamp` are numbers. All others are text.
     """
     flags, pieces = 0, [b""]
     for name, flag in _FLAGS.items():
@@ -86,30 +84,14 @@ def encode(properties: Mapping[str, Any]) -> bytes:
 
 @functools.lru_cache(256)
 def publish_frame(channel: int, exchange: str, routing_key: str, is_mandatory: bool, /) -> bytes:
-    """Return the frame that begins a `basic.publish`; `content_frames` follow. All to one place begin alike.
-
-    Args:
-        channel: its number.
-        exchange: its name.
-        routing_key: of the message.
-        is_mandatory: it comes back where it leads to no queue.
-    """
+    """Return the method frame of a `basic.publish`. The server returns an unroutable message if `is_mandatory`."""
     flags = b"\x01" if is_mandatory else b"\x00"
     method = b"\x00\x3c\x00\x28\x00\x00" + _encode_short(exchange) + _encode_short(routing_key) + flags
     return FRAME.pack(1, channel, len(method)) + method + b"\xce"
 
 
 def content_frames(channel: int, header: bytes, body: bytes, frame_bytes: int) -> tuple[bytes, ...]:
-    """Return what follows a publish, to be written in one piece with it.
-
-    Pika sends each frame on its own, and the server wakes up for each.
-
-    Args:
-        channel: its number.
-        header: the properties, as `encode` returns them.
-        body: of the message.
-        frame_bytes: the largest frame that was agreed on with the server.
-    """
+    """Return the frames for encoded properties and a body. `frame_bytes` is the negotiated maximum frame size."""
     size, room = len(body), frame_bytes - FRAME.size - 1
     first = _CONTENT.pack(2, channel, len(header) + 12, 60, 0, size)
     if 0 < size <= room:
@@ -122,20 +104,20 @@ def content_frames(channel: int, header: bytes, body: bytes, frame_bytes: int) -
 
 
 def ack_frame(channel: int, tag: int, *, is_multiple: bool = False) -> bytes:
-    """Return the frame of a `basic.ack`, of all up to the tag where `is_multiple`."""
+    """Return the frame of a `basic.ack`. With `is_multiple` it covers all tags up to `tag`."""
     return _ACK.pack(1, channel, 13, 60, 80, tag, is_multiple, 0xCE)
 
 
-def give_back_frame(channel: int, tag: int) -> bytes:
-    """Return the frame of a `basic.nack` that has one message handed out again."""
+def requeue_frame(channel: int, tag: int) -> bytes:
+    """Return the frame of a `basic.nack` that requeues one message."""
     return _ACK.pack(1, channel, 13, 60, 120, tag, 2, 0xCE)
 
 
 def decode(data: bytes) -> dict[str, Any]:
-    """Return the properties in a content header frame's payload, those that are there. Never fails.
+    """Decode the properties of a content header frame. Never fails.
 
-    Values are plain: text, numbers, truth, None, lists and dicts; times become ISO 8601 text, or the number of
-    seconds where no calendar has them. A table or list that lies deeper than 64 others becomes a text that says so.
+    Values are JSON types. A timestamp in a header becomes ISO 8601 text, or seconds if it is out of range. Values
+    nested deeper than 64 levels become a placeholder text.
     """
     properties: dict[str, Any] = {}
     try:
@@ -153,7 +135,7 @@ def decode(data: bytes) -> dict[str, Any]:
                 case _:
                     properties[name], offset = _decode_short(data, offset)
     except (struct.error, IndexError):
-        pass  # cut short: what was read until there is all that can be known
+        pass  # truncated: keep the properties read so far
     return properties
 
 
@@ -219,7 +201,7 @@ def _decode_table(data: bytes, offset: int, depth: int) -> tuple[dict[str, Any],
             name, offset = _decode_short(data, offset)
             table[name], offset = decode_value(data, offset, depth)
     except (struct.error, IndexError):
-        pass  # the rest of it can't be read; what follows behind its end can
+        pass  # skip the rest of the table
     return table, end
 
 

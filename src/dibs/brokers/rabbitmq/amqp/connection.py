@@ -30,10 +30,9 @@ _ACK, _NACK = (struct.pack(">I", method.INDEX) for method in (spec.Basic.Ack, sp
 
 
 class Encoded(pika.BasicProperties):
-    """A received message's properties, which pika passes on unread; `fields` decodes them."""
+    """A received message's properties, which pika passes on unread. `codec` decodes them."""
 
     def __init__(self, data: bytes) -> None:
-        """Hold `data`; pika's own fields stay unset."""
         self.data = data
 
 
@@ -42,17 +41,14 @@ class Confirm(NamedTuple):
 
     #: The number of the message on its channel, from 1.
     tag: int
-    #: Whether it answers for all before it, too.
+    #: Whether it also answers all earlier messages.
     is_multiple: bool
-    #: Whether they are stored; else they were refused.
+    #: False if the server refused them.
     is_stored: bool
 
 
 class _Heartbeat(HeartbeatChecker):
-    """Notices a silent peer between one and a half and three heartbeats after its last word.
-
-    pika looks every `heartbeat + 5` seconds: twelve heartbeats late where they are a second apart.
-    """
+    """Detects a silent peer after 1.5 to 3 heartbeats. pika checks only every `heartbeat + 5` seconds."""
 
     def _start_check_timer(self) -> None:
         self._check_interval = 1.5 * self._timeout  # pyright: ignore[reportAttributeAccessIssue]
@@ -60,9 +56,9 @@ class _Heartbeat(HeartbeatChecker):
 
 
 class _Connector(AMQPConnector):
-    """Counts an address that no socket can be made for as one that can't be reached.
+    """Treats a failure to create a socket as an unreachable address.
 
-    As where IPv6 is off, or too many files are open. pika's own ends with that error, and who waits is never told.
+    This happens if IPv6 is off or too many files are open. pika's connector would never call back.
     """
 
     def __init__(self, connection: Connection, services: Any) -> None:
@@ -82,24 +78,18 @@ class _Connector(AMQPConnector):
 
 
 class Connection(AsyncioConnection):
-    """A connection with shortcuts past pika: for messages that it can't read, for speed, and for broken networks.
+    """A connection that bypasses pika for message headers, confirms and writes."""
 
-    What is overridden and called here is private to pika: the tests of headers that its decoder raises on, of the
-    number of writes, of every publish, of packets that vanish and of sockets that can't be made guard it.
-    """
-
-    #: Takes out of what is received what is not for pika, and returns the rest, in whole frames.
-    sieve: Callable[[bytes], bytes] | None = None
+    #: Removes deliveries from the received bytes and returns the other frames.
+    frame_filter: Callable[[bytes], bytes] | None = None
 
     _transport: Any
     _connection_workflow: Any
 
     def __init__(self, parameters: pika.ConnectionParameters, **callbacks: Any) -> None:
-        """Begin to connect; see pika's."""
-        #: Takes the confirms, by the channel's number. pika's registry of callbacks costs more than all the rest of
-        #: a confirm.
+        #: The handler of confirms for each channel number. pika's callback registry is too slow for them.
         self.confirms: dict[int, Callable[[Confirm], None]] = {}
-        #: The beginning of a frame whose rest has not come yet.
+        #: An incomplete frame.
         self._rest = b""
         self._last_channel_number = 0
         #: Set once the socket is closed.
@@ -130,23 +120,23 @@ class Connection(AsyncioConnection):
         self._channels[channel]._cleanup_consumer_ref(consumer_tag)  # noqa: SLF001  # pyright: ignore[reportAttributeAccessIssue]
 
     def write(self, frames: bytes) -> None:
-        """Send whole frames: at once as far as the socket takes them, the rest through pika's buffer.
+        """Write whole frames directly to the socket, and buffer the bytes that it does not accept.
 
-        Through the buffer alone, each burst costs a round of the event loop and two system calls more.
+        pika's buffer costs a turn of the event loop and two more system calls per write.
         """
         transport = self._transport
         if self.params.ssl_options is None and transport is not None and not transport.get_write_buffer_size():
             try:
                 sent = transport._sock.send(frames)  # noqa: SLF001
             except OSError:
-                sent = 0  # full, or broken: pika's own try finds out which
+                sent = 0  # full or broken; pika's own write finds out which
             self.bytes_sent += sent
             frames = frames[sent:]
         if frames:
             self._output_marshaled_frames([frames])  # pyright: ignore[reportAttributeAccessIssue]
 
     def read_once(self) -> None:
-        """Read once whenever there is something; pika reads until there is nothing, which costs an exception."""
+        """Read once per readable event. pika reads until the socket is empty, which costs an exception."""
         if self.params.ssl_options is not None:
             return  # TLS has a buffer of its own, of which the event loop sees nothing
         transport = self._transport
@@ -163,7 +153,7 @@ class Connection(AsyncioConnection):
         transport._consume = consume  # noqa: SLF001
 
     def take_received(self) -> bytes:
-        """Return the part of a frame that was received, for a sieve that is put in here."""
+        """Remove and return the incomplete frame, for a new frame filter."""
         received, self._rest = self._rest, b""
         return received
 
@@ -180,7 +170,7 @@ class Connection(AsyncioConnection):
             await asyncio.sleep(0)  # pika closes the socket in the loop's next turn
 
     def abort(self) -> None:
-        """End it without a word to a peer that does not answer."""
+        """Close the socket without the closing handshake, and without cancelling consumers. Safe to call twice."""
         if self._transport is None:
             return
         self._terminate_stream(  # pyright: ignore[reportAttributeAccessIssue]
@@ -210,18 +200,17 @@ class Connection(AsyncioConnection):
         return _Heartbeat(self, self.params.heartbeat)
 
     def _on_connection_workflow_done(self, conn_or_exc: Any) -> None:
-        """Make pika's own abort what pika checks for: an exception, where it passes on the class of one."""
+        """Instantiate the error if pika reports an abort as a class. pika checks for an instance."""
         done = conn_or_exc() if isinstance(conn_or_exc, type) else conn_or_exc
         super()._on_connection_workflow_done(done)  # pyright: ignore[reportAttributeAccessIssue]
 
     def _on_data_available(self, data_in: bytes) -> None:
-        """Cut what was received into frames, and hand pika those that it can read.
+        """Split the received bytes into frames and dispatch them, leaving message properties undecoded.
 
-        Its decoder raises on message headers that any client may send. That kills the connection, and the message
-        comes again to do the same: so who receives a message decodes its properties.
+        pika's decoder raises on some valid headers. That closes the connection again at each redelivery.
         """
         self.bytes_received += len(data_in)
-        received = self._rest + (data_in if self.sieve is None else self.sieve(data_in))
+        received = self._rest + (data_in if self.frame_filter is None else self.frame_filter(data_in))
         begin, size = 0, len(received)
         while size - begin >= FRAME.size:
             kind, channel, length = FRAME.unpack_from(received, begin)
@@ -245,11 +234,7 @@ class Connection(AsyncioConnection):
 
 
 async def connect(parameters: pika.ConnectionParameters, on_lost: Callable[[BaseException], None]) -> Connection:
-    """Open a connection.
-
-    Args:
-        parameters: where and how.
-        on_lost: is called once, when it ends after it was open.
+    """Open a connection. `on_lost` is called once, when the open connection ends.
 
     Raises:
         AMQPError, ConnectionError: it could not be opened.
@@ -259,7 +244,7 @@ async def connect(parameters: pika.ConnectionParameters, on_lost: Callable[[Base
     def on_error(_: Any, error: object) -> None:
         connection.ended.set()
         if not opened.done():
-            # Some of pika's are no AMQPError: a name that can't be resolved, a certificate that is refused.
+            # Failed name lookups and rejected certificates are not AMQPErrors.
             opened.set_exception(error if isinstance(error, exceptions.AMQPError) else ConnectionError(repr(error)))
 
     def on_close(_: Any, error: BaseException) -> None:

@@ -1,4 +1,4 @@
-"""What is delivered on one channel, from the frames themselves: in batches, each message with its subscription."""
+"""Reads one channel's deliveries directly from its frames, in batches."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.amqp.frames import Sieve, Tap
+from dibs.brokers.rabbitmq.amqp.frames import Assembler, FrameFilter
 
-#: So many consumers that the server has ended are remembered.
+#: How many cancelled consumers are remembered.
 _MEMORY = 1000
-#: Where the properties begin in a header frame: behind the class, the weight and the size of the body.
+#: The offset of the properties in a header frame, after class, weight and body size.
 _PROPERTIES = 12
 
 
-class Arrival(NamedTuple):
-    """A message that has come."""
+class RawDelivery(NamedTuple):
+    """A delivered message."""
 
     queue: str
-    #: Which subscription it came by.
-    subscription: int
+    #: The number that was given to `expect` for its consumer.
+    generation: int
     #: Its delivery tag.
     tag: int
     is_redelivered: bool
@@ -29,40 +29,39 @@ class Arrival(NamedTuple):
     body: bytes
 
 
-class Arrivals(Tap):
-    """Those of one channel."""
+class DeliveryReader(Assembler):
+    """Collects the deliveries of one channel."""
 
-    def __init__(self, channel: Channel, on_batch: Callable[[list[Arrival]], None]) -> None:
-        """Have what comes handed to `on_batch`, in order, as many at a time as were received at once."""
+    def __init__(self, channel: Channel, on_batch: Callable[[list[RawDelivery]], None]) -> None:
+        """Call `on_batch` with the deliveries of each read from the socket, in order."""
         super().__init__()
         self._channel = channel
         self._on_batch = on_batch
-        self._batch: list[Arrival] = []
-        #: Queue and subscription, by the consumer tag as it stands in a delivery.
+        self._batch: list[RawDelivery] = []
+        #: The queue and generation of each consumer tag.
         self._ways: dict[bytes, tuple[str, int]] = {}
-        #: Those that the server has ended, the last ones.
+        #: The most recently cancelled consumers.
         self._ended: deque[bytes] = deque()
         number = channel.raw.channel_number
-        sieve = Sieve.of(channel.connection)
-        sieve.put(number, self)
-        channel.watch(lambda _: sieve.remove(number))
+        frame_filter = FrameFilter.of(channel.connection)
+        frame_filter.put(number, self)
+        channel.watch(lambda _: frame_filter.remove(number))
 
-    def expect(self, consumer_tag: str, queue: str, subscription: int) -> None:
-        """Know what comes by this consumer. Call it before the server is asked for it."""
-        self._ways[consumer_tag.encode()] = queue, subscription
+    def expect(self, consumer_tag: str, queue: str, generation: int) -> None:
+        """Register a consumer. Call it before `basic.consume`."""
+        self._ways[consumer_tag.encode()] = queue, generation
 
     def end(self, consumer_tag: str) -> None:
-        """Forget this consumer some time. Call it when the server has ended it.
+        """Mark a consumer as cancelled, and forget it later.
 
-        A busy quorum queue sends more by it even then. Whoever gave that back unseen would not know of it as his own
-        doing when it comes again, and take it for a killer of workers.
+        A busy quorum queue still delivers after the cancel. Requeueing such a message unseen would raise its delivery
+        count, which would be read as a worker's death.
         """
         self._ended.append(consumer_tag.encode())
         if len(self._ended) > _MEMORY:
             self._ways.pop(self._ended.popleft(), None)
 
     def take(self, body: bytes) -> None:
-        """Take in a message."""
         method = self.method
         end = 1 + method[0]
         tag = int.from_bytes(method[end : end + 8], "big")
@@ -70,10 +69,9 @@ class Arrivals(Tap):
         if way is None:
             self._channel.raw.basic_reject(tag)
         else:
-            self._batch.append(Arrival(*way, tag, method[end + 8] & 1 == 1, self.header[_PROPERTIES:], body))
+            self._batch.append(RawDelivery(*way, tag, method[end + 8] & 1 == 1, self.header[_PROPERTIES:], body))
 
-    def hand_on(self) -> None:
-        """Hand on what came."""
+    def flush(self) -> None:
         if self._batch:
             batch, self._batch = self._batch, []
             self._on_batch(batch)

@@ -1,4 +1,4 @@
-"""What goes wrong on a connection or a channel, told in dibs' errors. The one place that reads pika's."""
+"""Classifies pika's errors and translates them into dibs' errors."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def code_of(error: BaseException | None) -> int:
 
 
 def text_of(error: BaseException | None) -> str:
-    """Return what the server, or the operating system, said."""
+    """Return the error text of the server or the operating system."""
     if isinstance(error, exceptions.ChannelClosed | exceptions.ConnectionClosed):
         return str(error.reply_text)
     return str(error) or type(error).__name__
@@ -33,14 +33,14 @@ def size_limit_of(error: BaseException) -> int | None:
 
 
 def has_no_streams(error: BaseException) -> bool:
-    """Tell whether the server closed a connection because it knows no streams, which no patience mends."""
+    """Tell whether the server closed a connection because it does not support streams."""
     return code_of(error) == NOT_IMPLEMENTED or (
         code_of(error) == INTERNAL_ERROR and "feature flag" in text_of(error)
     )
 
 
 def is_down(error: BaseException) -> bool:
-    """Tell whether what was asked for is there, and the server has not brought it up (yet)."""
+    """Tell whether the queue or stream exists but is not running."""
     text = text_of(error)
     if code_of(error) == PRECONDITION_FAILED:  # a stream
         return re.search(r"does not have a (running )?replica on the local node", text) is not None
@@ -48,16 +48,13 @@ def is_down(error: BaseException) -> bool:
 
 
 def from_login(error: BaseException, location: str) -> BrokerError:
-    """Translate why a connection could not be opened.
-
-    pika wraps what it heard into text, more than once, so text is what there is to read.
-    """
+    """Translate a failure to connect. pika nests the cause as text, so this parses the text."""
     text = repr(error)
     if "is down" in text:  # a virtual host that is still starting is refused like one that does not exist
         return BrokerUnavailable(f"{location} is still starting its virtual host.")
     if "ACCESS_REFUSED" in text:
         return AccessRefused(f"{location} refuses this user: unknown, wrong password, or not allowed from here.")
-    # A limit of connections is NOT_ALLOWED, too, and passes.
+    # A connection limit is also NOT_ALLOWED, but is temporary.
     if limit := re.search(r"(node |user )?connection limit \(\d+\) is reached", text):
         return BrokerUnavailable(f"{location} takes no more connections: {limit[0]}. Raise it, or end some.")
     if "NOT_ALLOWED" in text:
@@ -92,7 +89,7 @@ def _tls_advice(text: str) -> str | None:
 
 
 def from_channel(error: BaseException, location: str, doing: str) -> BrokerError:
-    """Translate what closed a channel, or its connection, while `doing` something."""
+    """Translate the error that closed a channel or its connection while `doing` something."""
     code, text = code_of(error), text_of(error)
     if code == ACCESS_REFUSED:
         return AccessRefused(f"{location} does not allow {doing}: {text}. Grant this user the permission.")

@@ -1,8 +1,7 @@
-"""Takes what is delivered on some channels out of a connection's bytes, before pika makes objects of it.
+"""Extracts the deliveries of chosen channels from a connection's bytes before pika parses them.
 
-pika makes three objects of each message and copies the rest of its buffer for each frame: 8,000 messages a second are
-all that gets through. Jobs and streams come faster, so they are cut out here, many at a time. What is not a delivery,
-and all of the other channels, goes on to pika as it came. Knows frames, and not what is in them.
+pika builds three objects per message and copies its buffer for each frame, which limits it to about 8,000 messages a
+second. All other frames reach pika unchanged.
 """
 
 from __future__ import annotations
@@ -17,21 +16,21 @@ _DELIVER = b"\x00\x3c\x00\x3c"
 _SIZE = struct.Struct(">Q")
 
 
-class Tap:
-    """What is cut out for one channel, which must be sent nothing but deliveries that has a body."""
+class Assembler:
+    """Assembles one channel's messages. The channel must not receive returns or answers to `basic.get`."""
 
     def __init__(self) -> None:
-        #: The arguments of the newest delivery, whole or not: consumer tag, delivery tag and what follows.
+        #: The arguments of the newest `basic.deliver`.
         self.method = b""
         #: Its header frame's payload.
         self.header = b""
-        #: What of its body is still to come, and what came.
+        #: The number of body bytes still missing, and the parts received.
         self._left = 0
         self._pieces: list[bytes] = []
 
     @property
     def tag(self) -> int:
-        """The delivery tag of the newest message, whole or not."""
+        """The delivery tag of the newest message, which may be incomplete."""
         return _SIZE.unpack_from(self.method, 1 + self.method[0])[0] if self.method else 0
 
     def begin(self, header: bytes) -> None:
@@ -53,68 +52,67 @@ class Tap:
         self.take(piece)
 
     def take(self, body: bytes) -> None:
-        """Take in a message that is whole."""
+        """Collect a complete message."""
         raise NotImplementedError
 
-    def hand_on(self) -> None:
-        """Hand on what was taken in since the last call. Called once for all that was received at once."""
+    def flush(self) -> None:
+        """Pass on the collected messages. Called once per read from the socket."""
         raise NotImplementedError
 
 
-class Sieve:
-    """The taps of one connection."""
+class FrameFilter:
+    """Routes one connection's frames to the assemblers of their channels."""
 
     def __init__(self, connection: Connection) -> None:
-        """Stand in the way of what the connection receives from now on."""
         self._connection = connection
-        self._taps: dict[int, Tap] = {}
-        #: The beginning of a frame whose rest has not come yet.
+        self._assemblers: dict[int, Assembler] = {}
+        #: An incomplete frame.
         self._rest = connection.take_received()
-        connection.sieve = self
+        connection.frame_filter = self
 
     @classmethod
-    def of(cls, connection: Connection) -> Sieve:
-        """Return the connection's, made at first use."""
-        return connection.sieve if isinstance(connection.sieve, cls) else cls(connection)
+    def of(cls, connection: Connection) -> FrameFilter:
+        """Return the connection's filter, and install it on first use."""
+        return connection.frame_filter if isinstance(connection.frame_filter, cls) else cls(connection)
 
-    def put(self, channel: int, tap: Tap) -> None:
-        """Have what is delivered on this channel go to `tap`."""
-        self._taps[channel] = tap
+    def put(self, channel: int, assembler: Assembler) -> None:
+        """Route this channel's deliveries to an assembler."""
+        self._assemblers[channel] = assembler
 
     def remove(self, channel: int) -> None:
         """Leave the channel to pika again."""
-        self._taps.pop(channel, None)
+        self._assemblers.pop(channel, None)
 
     def __call__(self, data: bytes) -> bytes:
-        """Take in what was received, and return what of it is pika's: whole frames."""
+        """Process received bytes and return the frames that are left for pika."""
         buffer = self._rest + data if self._rest else data
-        taps, unpack = self._taps, FRAME.unpack_from
+        assemblers, unpack = self._assemblers, FRAME.unpack_from
         offset, size = 0, len(buffer)
         others: list[bytes] = []
-        fed: dict[Tap, None] = {}
+        fed: dict[Assembler, None] = {}
         while size - offset >= 7:
             kind, channel, length = unpack(buffer, offset)
             end = offset + length + 8
             if end > size:
                 break
-            tap = taps.get(channel)
-            if tap is None:
+            assembler = assemblers.get(channel)
+            if assembler is None:
                 others.append(buffer[offset:end])
             elif kind == _BODY:
-                tap.add(buffer[offset + 7 : end - 1])
-                fed[tap] = None
+                assembler.add(buffer[offset + 7 : end - 1])
+                fed[assembler] = None
             elif kind == _HEADER:
-                tap.begin(buffer[offset + 7 : end - 1])
-                fed[tap] = None
+                assembler.begin(buffer[offset + 7 : end - 1])
+                fed[assembler] = None
             elif buffer[offset + 7 : offset + 11] == _DELIVER:
-                tap.method = buffer[offset + 11 : end - 1]
+                assembler.method = buffer[offset + 11 : end - 1]
             else:
                 others.append(buffer[offset:end])
             offset = end
         self._rest = buffer[offset:]
-        for tap in fed:
-            tap.hand_on()
-        if not taps:  # what is left need not come this way
-            self._connection.sieve = None
+        for assembler in fed:
+            assembler.flush()
+        if not assemblers:  # the filter is no longer needed
+            self._connection.frame_filter = None
             others.append(self._rest)
         return b"".join(others)

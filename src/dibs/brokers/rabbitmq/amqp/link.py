@@ -1,7 +1,6 @@
-"""One connection that comes back by itself, and the I/O thread that owns it.
+"""A connection that reconnects automatically, and the I/O thread that owns it.
 
-Whatever touches the connection runs on that thread: `post` and `run` hand work over to it. The link knows
-nothing of queues; it tells its owner when a connection is there and when it is gone.
+Only that thread may use the connection. Other threads pass work to it with `post` and `run`.
 """
 
 from __future__ import annotations
@@ -20,8 +19,7 @@ from typing import Any, TypeVar
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp import login
+from dibs.brokers.rabbitmq.amqp import errors, login
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
 from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
@@ -34,18 +32,18 @@ _T = TypeVar("_T")
 
 #: The pause between attempts to connect, after each host has had its first one.
 _BACKOFF = Backoff(first=0.1, limit=3.0)
-#: How long a connection must last for the outage to be over; one that is cut at once is no better than none.
+#: Seconds that a connection must last before the outage counts as over.
 _STEADY = 3.0
-#: Seconds before a login that was refused is tried again though nobody asks: it may be the server that was unwell.
+#: Seconds before a refused login is retried unasked. The refusal may have been a fault of the server.
 _REFUSED_PAUSE = 30.0
-#: So many calls of a waker count as one.
+#: How many wake-ups are merged into one.
 _WAKES = 4096
-#: How long a close in good order may take, and what it takes to see the I/O thread end after that.
+#: Seconds to wait for the closing handshake, and for the I/O thread to end.
 _CLOSE_TIMEOUT, _JOIN_TIMEOUT = 2.0, 3.0
 
 
 class Link:
-    """A connection of one role: "publisher" or "consumer"."""
+    """One connection at a time. Its role names the thread and the connection."""
 
     def __init__(
         self,
@@ -56,10 +54,12 @@ class Link:
         on_lost: Callable[[BaseException], None] = lambda _: None,
         on_refused: Callable[[AccessRefused], None] = lambda _: None,
     ) -> None:
-        """Start connecting, in the background.
+        """Start connecting in the background. The callbacks run on the I/O thread, possibly before this returns.
+
+        `on_open` and `on_lost` are called for each connection, and `on_refused` for each refused login.
 
         Raises:
-            UsageError: gevent has replaced threads, and what stands for them has no room for another loop.
+            UsageError: gevent has patched threads, and an event loop is already running.
         """
         _check_threads()
         self.location = address.masked
@@ -70,7 +70,7 @@ class Link:
         random.shuffle(self._parameters)  # so that the clients of a cluster spread over its nodes
         self._connection: Connection | None = None
         self._refusals = 0
-        #: Tries in a row that brought no connection that lasted.
+        #: Consecutive attempts without a lasting connection.
         self._failures = 0
         self._is_closing = False
         self._task: asyncio.Task[Any] | None = None
@@ -113,23 +113,23 @@ class Link:
             raise self._closed() from error
 
     def waker(self, on_wake: Callable[[], object]) -> Callable[[], None]:
-        """Return what has `on_wake` called on the I/O thread, soon: for each job by itself, where `post` is too slow.
+        """Return a thread-safe function that schedules `on_wake` on the I/O thread. It is faster than `post`.
 
-        Any thread may call it. It raises a DibsError where the link is closed.
+        The function raises a DibsError if the link is closed.
         """
         receiver, sender = map(self._loop.resources.enter_context, socket.socketpair())
         receiver.setblocking(False)
         sender.setblocking(False)
 
         def on_readable() -> None:
-            receiver.recv(_WAKES)  # first: who calls from now on wakes anew
+            receiver.recv(_WAKES)  # first, so that a later call wakes the thread again
             on_wake()
 
         def wake() -> None:
             try:
                 sender.send(b"w")
             except BlockingIOError:
-                return  # it is about to wake as it is
+                return  # a wake-up is already pending
             except OSError as error:
                 raise self._closed() from error
 
@@ -140,14 +140,14 @@ class Link:
         """Run `work` with the connection on the I/O thread, and return its result.
 
         Raises:
-            BrokerUnavailable: no connection or no answer within `timeout` seconds, or it was lost.
+            BrokerUnavailable: no connection or no answer within `timeout` seconds, or the connection was lost.
             AccessRefused: the login was refused, or a permission is missing.
-            QueueMismatch: what exists does not fit what was asked for.
+            QueueMismatch: a queue exists with other arguments.
         """
         return self.wait(self.begin(work), timeout, doing)
 
     def begin(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:
-        """Begin what `run` runs, for `wait`."""
+        """Start `work` as `run` does, and return a future for `wait`."""
 
         async def with_connection() -> _T:
             return await work(await self.connected())
@@ -157,7 +157,7 @@ class Link:
         return asyncio.run_coroutine_threadsafe(with_connection(), self._loop)
 
     def wait(self, future: concurrent.futures.Future[_T], timeout: float, doing: str) -> _T:
-        """Return what came of what `begin` began. Raises as `run` does."""
+        """Return the result of a future from `begin`. Raises as `run` does."""
         is_done = threading.Event()
         future.add_done_callback(lambda _: is_done.set())
         self.block(is_done.wait, timeout)
@@ -173,13 +173,13 @@ class Link:
                 f"{self.location} gave no answer within {round(timeout, 2):g} s while {doing}."
             ) from error
         except exceptions.AMQPError as error:
-            raise faults.from_channel(error, self.location, doing) from error
+            raise errors.from_channel(error, self.location, doing) from error
 
     def close(self, *, is_heard: bool = True) -> None:
-        """End the connection in good order, if it takes part in that, and the thread. Safe to call twice.
+        """Close the connection and end the thread. Safe to call twice.
 
         Args:
-            is_heard: False: the server reads nothing at the moment, so its answer is not waited for.
+            is_heard: False if the server is not reading, as in an alarm. Its answer is then not awaited.
         """
         if self.is_alive:
             with contextlib.suppress(DibsError):  # another thread has just closed it
@@ -189,10 +189,10 @@ class Link:
     def _closed(self) -> DibsError:
         return DibsError(f"The connection to {self.location} is closed.")
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     def ask(self) -> None:
-        """Try again though the login was refused: someone wants the connection once more."""
+        """Retry a refused login now."""
         self._asked.set()
 
     async def connected(self) -> Connection:
@@ -216,14 +216,14 @@ class Link:
             try:
                 connection = await connect(next(hosts), lost.set_result)
             except (exceptions.AMQPError, ConnectionError) as error:
-                await self._on_unreachable(faults.from_login(error, self.location))
+                await self._on_unreachable(errors.from_login(error, self.location))
                 continue
             await self._use(connection, lost)
             if not self._is_closing:
                 await self._pause()
 
     async def _use(self, connection: Connection, lost: asyncio.Future[BaseException]) -> None:
-        """Lend the connection to the owner until it is lost."""
+        """Make the connection available until it is lost."""
         self._connection, self.trouble = connection, None
         self._tell()
         self._on_open(connection)
@@ -231,7 +231,7 @@ class Link:
         reason = await asyncio.shield(lost)
         steady.cancel()
         self._connection = None
-        self.trouble = faults.from_channel(reason, self.location, "connected")
+        self.trouble = errors.from_channel(reason, self.location, "connected")
         self._on_lost(reason)
 
     def _end_outage(self) -> None:
@@ -253,7 +253,7 @@ class Link:
         await self._pause()
 
     async def _pause(self) -> None:
-        """Wait before the next try; not before each host had its first one."""
+        """Wait before the next attempt, once every host has been tried."""
         self._failures += 1
         if self._failures == 1 and not isinstance(self.trouble, AccessRefused):
             with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the link
@@ -262,7 +262,7 @@ class Link:
             await asyncio.sleep(_BACKOFF.delay_after(rounds + 1))
 
     def _tell(self) -> None:
-        """Wake all that wait for news, and only them."""
+        """Wake the current callers of `connected`."""
         self._news.set()
         self._news = asyncio.Event()
 
@@ -272,16 +272,13 @@ class Link:
         self._is_closing = True
         if self._connection is not None and self._connection.is_open:
             self._connection.close()
-            self._loop.call_later(patience, self._connection.abort)  # packets vanish: no answer ever comes
+            self._loop.call_later(patience, self._connection.abort)  # the answer may never come
         elif self._task is not None:
             self._task.cancel()
 
 
 def _check_threads() -> None:
-    """Refuse what would fail on its I/O thread, where nobody hears of it.
-
-    The threads of gevent are all one to asyncio, which runs one loop in each: that of the first link, as a rule.
-    """
+    """Refuse a second event loop under gevent, whose threads are all one thread to asyncio."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
         return
@@ -295,10 +292,7 @@ def _check_threads() -> None:
 
 
 def _quieten_pika() -> None:
-    """Keep pika's own words out of the user's log: it tells each lost connection in some ten lines at ERROR.
-
-    We tell the same in one. A level that the user chose for "pika" stands.
-    """
+    """Silence pika, which logs about ten errors per lost connection, unless the user has set its log level."""
     logger = logging.getLogger("pika")
     if logger.level == logging.NOTSET:
         logger.setLevel(logging.CRITICAL)

@@ -1,4 +1,4 @@
-"""From an address to what pika wants to know for logging in."""
+"""Builds pika's connection parameters from an address."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def parameters(address: Address, role: str) -> list[pika.ConnectionParameters]:
 
 
 def heartbeat(address: Address) -> int:
-    """Return the seconds between heartbeats. Who is silent for three of them counts as gone."""
+    """Return the seconds between heartbeats. A peer that misses three counts as gone."""
     return int(address.options.get("heartbeat", HEARTBEAT))
 
 

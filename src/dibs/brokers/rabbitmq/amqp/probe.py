@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.errors import BrokerError, BrokerUnavailable
@@ -47,7 +47,7 @@ class Probe:
         try:
             declared = await self._wait(connection, name, pending, self._patience)
         except exceptions.ChannelClosedByBroker as error:
-            if error.reply_code == faults.NOT_FOUND:
+            if error.reply_code == errors.NOT_FOUND:
                 return None
             raise
         return declared.message_count, declared.consumer_count
@@ -90,9 +90,9 @@ async def exists(connection: Connection, name: str) -> bool:
     try:
         await request(connection, "queue_declare", queue=name, passive=True)
     except exceptions.ChannelClosedByBroker as error:
-        if error.reply_code not in {faults.NOT_FOUND, faults.ACCESS_REFUSED, faults.LOCKED}:
+        if error.reply_code not in {errors.NOT_FOUND, errors.ACCESS_REFUSED, errors.LOCKED}:
             raise
-        return faults.code_of(error) == faults.LOCKED
+        return errors.code_of(error) == errors.LOCKED
     return True
 
 
@@ -114,11 +114,11 @@ async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
     try:
         declared = await channel.call(channel.raw.queue_declare, queue=name, **options)
     except exceptions.ChannelClosedByBroker as error:
-        if error.reply_code == faults.LOCKED:
+        if error.reply_code == errors.LOCKED:
             raise BrokerUnavailable(
                 f"Queue {name!r} is exclusive to another connection. Close that connection, or use another name."
             ) from error
-        if error.reply_code == faults.NOT_FOUND and "no queue" not in error.reply_text:
+        if error.reply_code == errors.NOT_FOUND and "no queue" not in error.reply_text:
             raise BrokerUnavailable(f"Queue {name!r} is down: {error.reply_text}. Start its node.") from error
         raise
     await channel.close()

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Any, Generic, TypeVar
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Confirm, Connection
 
 _T = TypeVar("_T")
@@ -40,7 +40,7 @@ class Publisher(Generic[_T]):
         self._on_answer = on_answer
         self._after_answers = after_answers
         #: The unanswered messages by delivery tag.
-        self._pending: dict[int, tuple[Letter, _T]] = {}
+        self._pending: dict[int, tuple[Envelope, _T]] = {}
         self._next_tag = self._lowest_tag = 1
         #: A return has no delivery tag. Maps each returned message to the first tag that the return cannot mean.
         self._returned: dict[tuple[str, str], int] = {}
@@ -74,15 +74,15 @@ class Publisher(Generic[_T]):
         """Return the tokens of the unanswered messages, oldest first."""
         return [token for _, token in self._pending.values()]
 
-    def publish(self, messages: Sequence[tuple[Letter, _T]], trailer: bytes = b"") -> None:
+    def publish(self, messages: Sequence[tuple[Envelope, _T]], trailer: bytes = b"") -> None:
         """Publish messages in one write, together with `trailer`: the frames of another channel."""
         self.channel.connection.write(self.frames(messages) + trailer)
 
-    def frames(self, messages: Sequence[tuple[Letter, _T]]) -> bytes:
+    def frames(self, messages: Sequence[tuple[Envelope, _T]]) -> bytes:
         """Count messages as published and return their frames, which the caller must write at once."""
         self._pending.update(enumerate(messages, self._next_tag))
         self._next_tag += len(messages)
-        return self.channel.frames([letter for letter, _ in messages])
+        return self.channel.frames([envelope for envelope, _ in messages])
 
     def abandon(self, matches: Callable[[_T], bool] = lambda _: True) -> list[_T]:
         """Stop waiting for the answers to these messages, and return their tokens, oldest first."""
@@ -96,9 +96,9 @@ class Publisher(Generic[_T]):
         state = PublishState.STORED if confirm.is_stored else PublishState.REFUSED
         for tag in range(self._lowest_tag, confirm.tag + 1) if confirm.is_multiple else (confirm.tag,):
             if (message := self._pending.pop(tag, None)) is not None:
-                letter, token = message
+                envelope, token = message
                 # The server also confirms the messages that it returned.
-                is_returned = tag < self._returned_below and tag < self._returned.get(_identity(letter.header), 0)
+                is_returned = tag < self._returned_below and tag < self._returned.get(_identity(envelope.header), 0)
                 self._on_answer(token, PublishState.RETURNED if is_returned else state)
         if confirm.is_multiple:
             self._lowest_tag = confirm.tag + 1
@@ -108,23 +108,23 @@ class Publisher(Generic[_T]):
 
 
 def _identity(header: bytes) -> tuple[str, str]:
-    properties = fields.decode(header)
+    properties = codec.decode(header)
     return properties.get("message_id", ""), str(properties.get("headers", {}).get("dibs-put"))
 
 
-async def publish_confirmed(connection: Connection, letters: Sequence[Letter]) -> list[PublishState]:
+async def publish_confirmed(connection: Connection, envelopes: Sequence[Envelope]) -> list[PublishState]:
     """Publish messages on a temporary channel, and return the server's answer to each.
 
     Raises:
         AMQPError: the channel or the connection closed. The messages may or may not be stored.
     """
-    states, changed = [PublishState.SENT] * len(letters), asyncio.Event()
+    states, changed = [PublishState.SENT] * len(envelopes), asyncio.Event()
     publisher = await Publisher[int].open(connection, states.__setitem__, changed.set)
     channel = publisher.channel
     channel.watch(lambda _: changed.set())
     try:
         channel.check()
-        publisher.publish([(letter, index) for index, letter in enumerate(letters)])
+        publisher.publish([(envelope, index) for index, envelope in enumerate(envelopes)])
         while publisher.pending_count:
             channel.check()
             await changed.wait()

@@ -1,1 +1,1 @@
-"""RabbitMQ's ledger: two streams, what is written to them, and the index by which they are read."""
+"""The ledger and control streams, their local index, results and roll calls. Knows no work queues."""

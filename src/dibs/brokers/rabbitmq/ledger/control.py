@@ -1,6 +1,6 @@
-"""Cancel, pause and resume: entries in a stream of their own, written with a confirm and read by every consumer.
+"""The control stream: cancel, pause and resume requests, written with a confirm and read by every consumer.
 
-The last word counts for a queue, and a cancel stands for ever: a delayed job may come more than a year later.
+The last entry for a queue wins. A cancel never expires, because a delayed job may arrive over a year later.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp import codec, errors
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
@@ -41,31 +40,31 @@ _COSTLY_BACKOFF = Backoff(first=2.0, limit=600.0, jitter=False)
 #: Seconds within which workers have heard what stands in the stream.
 _HEARD = 0.1
 
-#: What a program goes on without.
+#: The consequence of an unreadable stream, for the log.
 _UNHEEDED = "What is paused or cancelled is not heeded here"
 
 
 async def order(connection: Connection, streams: Streams, wanted: Collection[Entry]) -> None:
-    """Store entries in the stream, which is made where it does not exist.
+    """Store entries in the control stream, and declare it if it is missing.
 
     Raises:
-        AMQPError: the connection was lost; whether they are stored is not known.
-        LedgerUnavailable: there is no such stream, or this user may not write to it.
-        BrokerError: the server refused it for now.
+        AMQPError: the connection was lost. The entries may be stored.
+        LedgerUnavailable: the stream does not exist, or this user may not write to it.
+        BrokerError: the server refused them for now.
     """
-    letter = Letter(streams.names.control, "", fields.encode({"app_id": "dibs"}), entries.encode(wanted))
+    envelope = Envelope(streams.names.control, "", codec.encode({"app_id": "dibs"}), entries.encode(wanted))
     for is_declared in (False, True):
         try:
             if is_declared:
                 await streams.declare(connection)
-            (state,) = await publish_confirmed(connection, [letter])
+            (state,) = await publish_confirmed(connection, [envelope])
             if state == PublishState.REFUSED:
-                raise BrokerError(f"The stream {letter.exchange} has no leader and accepts no messages. Try again.")
+                raise BrokerError(f"The stream {envelope.exchange} has no leader and accepts no messages. Try again.")
             if state == PublishState.STORED:
                 return
         except exceptions.ChannelClosedByBroker as error:
-            code, text = faults.code_of(error), faults.text_of(error)
-            if code != faults.NOT_FOUND or is_declared:
+            code, text = errors.code_of(error), errors.text_of(error)
+            if code != errors.NOT_FOUND or is_declared:
                 raise LedgerUnavailable(
                     f"Nothing can be cancelled, paused or resumed here: {text}. Allow this user to declare and write "
                     f"to {streams.names.control}."
@@ -74,14 +73,7 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
 
 
 async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: int | None) -> int | None:  # noqa: A002
-    """Return when it was last asked for that a job be cancelled; None: never, or nobody may read of it here.
-
-    Args:
-        connection: to the server.
-        stream: the name of `dibs.control`.
-        id: the job's.
-        enqueued: when it was handed over: what was asked for before that means another one.
-    """
+    """Return the time of a job's last cancel request, or None if it has none or the stream is unreadable."""
     asked: list[int] = []
 
     def take(batch: Batch) -> None:
@@ -107,23 +99,18 @@ async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: i
 
 
 def _means(at: int, id: str, enqueued: int | None) -> bool:  # noqa: A002
-    """Tell whether a cancel means the job that was handed over then, or one that had the id before.
+    """Tell whether a cancel applies to this job and not to an earlier one with its id.
 
-    Only for an id of the caller's own two hosts' clocks have to be compared.
+    Clocks of different hosts are compared only for caller-chosen ids.
     """
     return enqueued is None or enqueued <= at or is_its_own(id, enqueued)
 
 
-class Orders:
-    """What is paused and what is cancelled, as one connection at a time tells. On its I/O thread."""
+class ControlState:
+    """The paused queues and cancelled jobs. Only the I/O thread writes them; other threads may read them."""
 
     def __init__(self, streams: Streams, on_news: Callable[[], None]) -> None:
-        """Know of nothing.
-
-        Args:
-            streams: of the namespace.
-            on_news: is called when something changed, once it is read to its end.
-        """
+        """Start empty. Once the stream is read to its end, `on_news` is called after each change."""
         self._streams = streams
         self._on_news = on_news
         self._connection: Connection | None = None
@@ -140,31 +127,28 @@ class Orders:
         self._crashes, self._is_down = 0, False
         #: Queues, without the namespace.
         self.paused: frozenset[str] = frozenset()
-        #: Jobs, with the time up to which they were to be handed over for the cancel to mean them.
+        #: The time of the last cancel request for each job id.
         self.cancels: dict[str, int] = {}
 
     @property
     def place(self) -> int:
-        """How far it has read: while this grows, `follow` is at work."""
+        """The read offset. It grows while `follow` makes progress."""
         return self._next
 
     def means(self, message: Message) -> bool:
-        """Tell whether somebody has asked for this job to be cancelled."""
+        """Tell whether this job has a cancel request."""
         at = self.cancels.get(message.id)
         return at is not None and _means(at, message.id, message.enqueued)
 
     async def revoke(self, connection: Connection, *, messages: Sequence[Message]) -> None:
-        """Have jobs that are about to be replayed run, though somebody wanted them cancelled: they were dead by then.
-
-        Raises: as `order` does.
-        """
+        """Revoke the cancel requests of dead jobs that are about to be replayed. Raises as `order` does."""
         await self.follow(connection)
         if meant := [message.id for message in messages if self.means(message)]:
             await order(connection, self._streams, [Replayed(meant, "", now_ms())])
             await asyncio.sleep(_HEARD)
 
     async def follow(self, connection: Connection) -> None:
-        """Read all that was asked for until now, then go on live. Where that can't be done it says so, once."""
+        """Read the stream to its end, then follow it. A failure is logged once and retried."""
         if self._connection is connection and self._retry is not None and not self._retry.done():
             return
         async with self._lock:
@@ -191,14 +175,14 @@ class Orders:
             self._follow_soon(connection)
         except (exceptions.AMQPError, LedgerUnavailable) as error:
             if connection.is_open:
-                self._streams.tell(_UNHEEDED, faults.text_of(error))
+                self._streams.tell(_UNHEEDED, errors.text_of(error))
                 self._follow_soon(connection)
-            elif faults.code_of(error) >= faults.NOT_IMPLEMENTED:
+            elif errors.code_of(error) >= errors.NOT_IMPLEMENTED:
                 # The server has no streams, or can't bring this one up, and takes it out on the connection.
                 self._crashes += 1
-                if self._crashes >= CRASHES or faults.has_no_streams(error):
-                    self._streams.tell(_UNHEEDED, faults.text_of(error))
-                    self._is_costly, self._is_hopeless = True, faults.has_no_streams(error)
+                if self._crashes >= CRASHES or errors.has_no_streams(error):
+                    self._streams.tell(_UNHEEDED, errors.text_of(error))
+                    self._is_costly, self._is_hopeless = True, errors.has_no_streams(error)
 
     def _follow_soon(self, connection: Connection) -> None:
         self._give_up_retry()
@@ -215,8 +199,8 @@ class Orders:
         try:
             await self._read(connection, limit)
         except exceptions.ChannelClosedByBroker as error:
-            if not faults.is_down(error):
-                if faults.code_of(error) != faults.NOT_FOUND:
+            if not errors.is_down(error):
+                if errors.code_of(error) != errors.NOT_FOUND:
                     raise
                 await self._streams.declare(connection)
             return False
@@ -240,7 +224,7 @@ class Orders:
             await reader.close()
 
     async def _go_on(self, connection: Connection) -> None:
-        """Read on by pika's own means: what a stream reader puts in the connection's way costs each job a little."""
+        """Follow the stream through pika. A `StreamReader` would add a small cost to every job on this connection."""
         channel = await Channel.open(connection)
         channel.watch(lambda _: self._begin_again(connection))
         channel.raw.add_on_cancel_callback(lambda _: self._begin_again(connection, is_deleted=True))
@@ -256,7 +240,7 @@ class Orders:
         self._give_up_retry()
 
     def _begin_again(self, connection: Connection, *, is_deleted: bool = False) -> None:
-        """Follow the stream anew: it was deleted, or its channel closed."""
+        """Follow the stream again after it was deleted or its channel closed."""
         if self._is_live and self._connection is connection and connection.is_open:
             self._is_live = False
             if is_deleted:
@@ -272,7 +256,7 @@ class Orders:
                 self._on_news()
 
     def _on_message(self, channel: Channel, method: Any, properties: Encoded, body: bytes) -> None:
-        offset = fields.decode(properties.data).get("headers", {}).get("x-stream-offset", self._next)
+        offset = codec.decode(properties.data).get("headers", {}).get("x-stream-offset", self._next)
         self._take([(offset, body)])
         if channel.is_open:
             channel.raw.basic_ack(method.delivery_tag)

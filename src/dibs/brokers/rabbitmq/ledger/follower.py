@@ -20,11 +20,11 @@ from typing import Any, TypeVar
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken, digest_of
-from dibs.brokers.rabbitmq.ledger.indexfile import VERSION, Claim, identity_of, path_of, remove
+from dibs.brokers.rabbitmq.ledger.indexfile import VERSION, IndexLock, identity_of, path_of, remove
 from dibs.brokers.rabbitmq.ledger.reader import OWN_ENTRIES, Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import BrokerUnavailable, LedgerUnavailable
@@ -47,7 +47,7 @@ _MOST_DAMAGES = 3
 #: After so long without a step the other one is taken for dead or stopped.
 _DEAD_AFTER = 3.0
 #: What the server says to who may not read the stream, or when it is not there.
-_FINAL = frozenset({faults.ACCESS_REFUSED, faults.NOT_FOUND, faults.PRECONDITION_FAILED})
+_FINAL = frozenset({errors.ACCESS_REFUSED, errors.NOT_FOUND, errors.PRECONDITION_FAILED})
 
 
 class Follower:
@@ -77,7 +77,7 @@ class Follower:
         self._name = streams.names.ledger
         self._timeout = timeout
         self._doing = f"reading {self._name}"
-        self._claim = Claim(self.path)
+        self._claim = IndexLock(self.path)
         #: None: another process has it.
         self._index: Index | None = None
         self._reader: StreamReader | None = None
@@ -147,7 +147,7 @@ class Follower:
         self._link.close()
         self._step_down()  # the I/O thread has ended
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     def _on_lost(self, _: BaseException) -> None:
         self._reader = None  # the next refresh resumes where the index ends
@@ -181,9 +181,9 @@ class Follower:
             try:
                 return await end_of(connection, self._name)
             except exceptions.ChannelClosedByBroker as error:
-                if faults.is_down(error):  # it comes up later than the server
+                if errors.is_down(error):  # it comes up later than the server
                     await asyncio.sleep(_DOWN_PAUSE)
-                elif faults.code_of(error) == faults.NOT_FOUND:
+                elif errors.code_of(error) == errors.NOT_FOUND:
                     await self._streams.declare(connection)  # nothing was recorded yet
                 else:
                     raise
@@ -348,8 +348,8 @@ class Follower:
         try:
             return await work
         except (exceptions.ChannelClosedByBroker, exceptions.ConnectionClosedByBroker) as error:
-            is_final = faults.code_of(error) in _FINAL and not faults.is_down(error)
-            if not is_final and not faults.has_no_streams(error):
+            is_final = errors.code_of(error) in _FINAL and not errors.is_down(error)
+            if not is_final and not errors.has_no_streams(error):
                 raise
             raise refusal(self._link.location, self._name, error) from error
 

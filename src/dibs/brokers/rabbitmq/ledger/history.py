@@ -1,10 +1,8 @@
-"""All that was said of one job, brought together in whatever order it was said.
+"""Merges the ledger entries of one job. The result does not depend on their order or on duplicates.
 
-Entries come in any order and may come twice; an account comes to the same. A job's *life* begins when it is handed
-over, and anew when it is handed over again under the same id: of earlier lives nothing is told, so what
-belongs to one is dropped. Handed over is told by the second, which is what messages carry; all else by the clocks of
-those who wrote. Of several ends of one life the first that is added counts: all readers add in the stream's order.
-A replay resets the state and keeps the runs.
+A job's *life* begins at each enqueue of its id, and entries of earlier lives are dropped. Enqueue times are compared
+by the second, which is all that messages carry. The first outcome in the stream ends a life. A replay resets the
+state and keeps the runs.
 """
 
 from __future__ import annotations
@@ -20,22 +18,22 @@ READY, DELAYED, DEAD, DONE, CANCELLED = 0, 1, 3, 4, 5
 _ENDS = {"dead": DEAD, "done": DONE, "cancelled": CANCELLED}
 _OUTCOMES = {state: outcome for outcome, state in _ENDS.items()}
 
-#: What a run is kept as: attempt, started, ended, worker, outcome, error.
+#: A stored run: attempt, started, ended, worker, outcome, error.
 RunRow = tuple[int, int, int | None, str, str, str | None]
 
 #: A run that began, and may have been lost: attempt, started, worker.
 Beginning = tuple[int, int, str]
 
-#: So many further ends of a job are remembered, in case that a replay stands between them.
+#: How many further outcomes are kept, in case a replay lies between them.
 _MOST_ENDS = 8
-#: So many runs that began are remembered until they end.
+#: How many unfinished runs are kept.
 _MOST_BEGUN = 256
 #: Later than all times.
 _EVER = 2**62
 
 
-class Account:
-    """What is known of one job. `rows.COLUMNS` lists the fields that are stored in `dibs_jobs`."""
+class JobHistory:
+    """The merged state of one job. The fields up to `state` are columns of `dibs_jobs`."""
 
     __slots__ = (
         "attempt",
@@ -81,7 +79,7 @@ class Account:
 
     def __init__(self, id: str) -> None:  # noqa: A002 -- the word of the API
         self.id = id
-        #: None: only asides were heard, which don't say it.
+        #: None until an entry names it.
         self.queue: str | None = None
         self.priority = DEFAULT_PRIORITY
         self.due: int | None = None
@@ -106,40 +104,40 @@ class Account:
         self.note: str | None = None
         self.result: bytes | None = None
         self.body = b""
-        #: READY where it is not over: whether it is delayed is a matter of the time.
+        #: READY until it has ended, even if it is delayed.
         self.state = READY
-        #: When it was replayed, and dropped, last; 0: never.
+        #: The times of the last replay and the last drop, or 0.
         self.replayed = 0
         self.dropped = 0
-        #: The last word on why it comes again.
+        #: The newest retry.
         self.retry: Ended | None = None
-        #: Further ends, which count if a replay turns out to stand before them.
+        #: Further outcomes, which count if a replay turns out to precede them.
         self.ends: list[Ended] = []
-        #: Progress and log, each with when it was said.
+        #: Progress and log, each with its time.
         self.progress: tuple[int, bytes] | None = None
         self.log: tuple[int, list[str]] | None = None
         #: Runs that were added and are not stored.
         self.runs: list[RunRow] = []
-        #: One of its runs was, and an outcome for that run may still follow.
+        #: A run was interrupted, and its outcome may still follow.
         self.was_interrupted = False
         #: Runs that began and of which no end is known.
         self.begun: list[Beginning] = []
-        #: Some were remembered when it was loaded, or known since.
+        #: Whether `begun` has had entries since the job was loaded.
         self.had_begun = False
-        #: Those of them that were lost: others came behind them. See `lostruns`.
+        #: The unfinished runs that a later run followed. See `lostruns`.
         self.lost: list[RunRow] = []
         #: Stored runs that ended before this time belong to earlier lives.
         self.forget_runs_before = 0
         #: A new life has begun: it goes to the end of the line.
         self.is_anew = False
-        #: Where it stands in the tables; None: not there.
+        #: Its row in `dibs_jobs`, if any.
         self.seq: int | None = None
-        #: More was stored of it than the columns.
+        #: Whether it has a row in `dibs_index_beside`.
         self.has_beside = False
 
     @property
     def is_rare(self) -> bool:
-        """Whether there is more to remember than the columns of a job have room for."""
+        """Whether it has state that the columns of `dibs_jobs` cannot hold."""
         said = self.retry or self.ends or self.progress or self.log or self.begun
         return bool(said or self.replayed or self.dropped or self.was_interrupted)
 
@@ -151,7 +149,7 @@ class Account:
         return self.attempt, self.started, self.ended, self.worker or "", _OUTCOMES[self.state], self.death_error
 
     def add_enqueued(self, entry: Enqueued) -> None:
-        """Take in that it was handed over."""
+        """Record the enqueue."""
         if not self._is_of_this_life(entry.enqueued):
             return
         if self.enqueued is None or entry.enqueued > self.enqueued:
@@ -171,7 +169,7 @@ class Account:
             self.due = entry.due
 
     def add_ended(self, entry: Ended) -> None:
-        """Take in that a run of it ended, or that it did without one."""
+        """Record an outcome."""
         if not self._is_of_a_run_of_this_life(entry):
             return
         if entry.headers:
@@ -194,7 +192,7 @@ class Account:
                 self.ends.append(entry)
 
     def add_began(self, entry: Began) -> None:
-        """Take in that a run of it goes on."""
+        """Record the start of a run."""
         if not self._is_of_a_run_of_this_life(entry):
             return
         self._name(entry.queue, entry.task)
@@ -211,7 +209,7 @@ class Account:
             self.was_interrupted = True
 
     def add_noted(self, entry: Noted) -> None:
-        """Take in what it said of itself while it ran."""
+        """Record progress and log lines."""
         if entry.at < self.replayed or entry.at < _second(self.enqueued):
             return
         if entry.progress is not None:
@@ -221,7 +219,7 @@ class Account:
             self._add_log(entry.at, entry.log)
 
     def add_replayed(self, at: int, queue: str) -> None:
-        """Take in that it was put back into its queue: of its past, only the runs stay."""
+        """Record a replay, which keeps only the earlier runs."""
         if at <= self.replayed or at < _second(self.enqueued):
             return
         self.replayed = at
@@ -233,17 +231,14 @@ class Account:
             self.due = None
 
     def add_dropped(self, at: int) -> None:
-        """Take in that its dead letter was deleted."""
+        """Record that its dead letter was deleted."""
         if at > self.dropped and at >= _second(self.enqueued):
             self.dropped = at
 
     def is_gone(self, now: int, purged: int, dropped: int) -> bool:
-        """Tell whether nothing is to be told of it.
+        """Tell whether the job must no longer be shown.
 
-        Args:
-            now: the time.
-            purged: when what was ready in its queue was deleted last.
-            dropped: when all dead letters of its queue were deleted last.
+        `purged` and `dropped` are the times of the last purge of its queue and of that queue's dead letters.
         """
         if self.queue is None:
             return True
@@ -252,7 +247,7 @@ class Account:
                 if not (purged or self.dropped):
                     return False
                 said = max(self.enqueued or 0, self.replayed, self.retry.at if self.retry else 0)
-                # What waits for its time is spared by a purge, not by who never stored it.
+                # A purge spares delayed jobs. A failed enqueue does not.
                 return max(said, self.due or 0) <= purged or said <= self.dropped
             case 3:
                 ended = self.ended or 0
@@ -267,7 +262,7 @@ class Account:
             self.task = task
 
     def _is_of_this_life(self, enqueued: int) -> bool:
-        """Tell whether what was handed over at that time is this life; one that is later begins with it."""
+        """Tell whether this enqueue time belongs to the current life. A later time starts a new life."""
         if self.enqueued is None:
             if self.queue is not None or self.progress or self.log or self.dropped:
                 self._begin(_second(enqueued))
@@ -283,7 +278,6 @@ class Account:
         return said >= known
 
     def _is_of_a_run_of_this_life(self, entry: Ended | Began | Interrupted) -> bool:
-        """Tell whether what a worker says of a run is of this life."""
         if entry.enqueued is None:
             return self.enqueued is None or entry.at >= _second(self.enqueued)
         if not self._is_of_this_life(entry.enqueued):
@@ -293,7 +287,7 @@ class Account:
         return True
 
     def _begin(self, at: int) -> None:
-        """Drop what belongs to lives before the one that began at `at`."""
+        """Drop the state of lives before `at`."""
         if self.replayed < at:
             self.replayed = 0
         if self.dropped < at:
@@ -302,7 +296,7 @@ class Account:
         self._forget_before(at)
 
     def _forget_before(self, at: int) -> None:
-        """Drop all that was said before `at`, except the runs."""
+        """Drop the entries before `at`, except the runs."""
         if self.progress is not None and self.progress[0] < at:
             self.progress = None
         if self.log is not None and self.log[0] < at:
@@ -330,7 +324,7 @@ class Account:
                 self._end(self.ends.pop(0))
 
     def _wait(self) -> None:
-        """Be as the last word on why it comes again says."""
+        """Apply the newest retry."""
         if self.retry is not None:
             again = self.retry.attempt + (self.retry.started is not None)
             self.attempt = again if self.retry.again is None else self.retry.again

@@ -18,8 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, rows
-from dibs.brokers.rabbitmq.ledger import statistics as counting
+from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, rows, statistics
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
@@ -34,7 +33,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Purged,
     Replayed,
 )
-from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, Account
+from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
 from dibs.ledger import forgetting, schema, tags
 from dibs.model.headers import read_tags
@@ -271,30 +270,30 @@ class Index:
     def _add_words(self, words: list[tuple[str, Entry]], now: int) -> None:
         books = self._load(dict.fromkeys(job_id for job_id, _ in words))  # in order: new ones get their places so
         for job_id, entry in words:
-            account = books[job_id]
+            job = books[job_id]
             kind = type(entry)
             if kind is Ended:
-                account.add_ended(entry)  # type: ignore[arg-type]  # `match` costs ten times as much
+                job.add_ended(entry)  # type: ignore[arg-type]  # `match` costs ten times as much
             elif kind is Enqueued:
-                account.add_enqueued(entry)  # type: ignore[arg-type]
+                job.add_enqueued(entry)  # type: ignore[arg-type]
             elif kind is Noted:
-                account.add_noted(entry)  # type: ignore[arg-type]
+                job.add_noted(entry)  # type: ignore[arg-type]
             elif isinstance(entry, Began):
-                account.add_began(entry)
+                job.add_began(entry)
             elif isinstance(entry, Interrupted):
-                account.add_interrupted(entry)
+                job.add_interrupted(entry)
             elif isinstance(entry, Replayed):
-                account.add_replayed(entry.at, entry.queue)
+                job.add_replayed(entry.at, entry.queue)
             elif isinstance(entry, Dropped):
-                account.add_dropped(entry.at)
+                job.add_dropped(entry.at)
         ends = [(entry, books[job_id]) for job_id, entry in words if isinstance(entry, Ended)]
-        counting.count(self._connection, ends, now)
+        statistics.count(self._connection, ends, now)
         self._store(books.values(), now)
 
-    def _load(self, ids: Collection[str]) -> dict[str, Account]:
+    def _load(self, ids: Collection[str]) -> dict[str, JobHistory]:
         """Return the accounts of these jobs, new ones among them."""
         named = json.dumps(list(ids))
-        books: dict[str, Account] = {}
+        books: dict[str, JobHistory] = {}
         for job_id, seq, *values in self._connection.execute(_LOAD, (named,)):
             books[job_id] = rows.from_columns(job_id, values, seq)
         if self._has_beside:
@@ -302,41 +301,41 @@ class Index:
                 beside = rows.DECODER.decode(data)
                 if beside.columns is not None:
                     books[job_id] = rows.from_columns(job_id, beside.columns, None)
-                rows.add_beside(books.setdefault(job_id, Account(job_id)), beside)
+                rows.add_beside(books.setdefault(job_id, JobHistory(job_id)), beside)
         for job_id in ids:
             if job_id not in books:
-                books[job_id] = Account(job_id)
+                books[job_id] = JobHistory(job_id)
         return books
 
-    def _store(self, accounts: Collection[Account], now: int) -> None:
+    def _store(self, jobs: Collection[JobHistory], now: int) -> None:
         inserted, updated, deleted = [], [], []
         beside: list[tuple[str, int | None, bytes]] = []
         plain: list[tuple[str]] = []
-        noted: list[Account] = []
-        for account in accounts:
-            lostruns.find(self._connection, account)
-            purged, dropped = self._marks.get(account.queue or "", (0, 0))
-            is_gone = account.is_gone(now, purged, dropped)
-            if account.queue is not None and account.queue not in self._queues:
-                self._name(account.queue)
-            if account.seq is not None and (is_gone or account.is_anew):
-                deleted.append((account.seq,))
-                account.seq = None
+        noted: list[JobHistory] = []
+        for job in jobs:
+            lostruns.find(self._connection, job)
+            purged, dropped = self._marks.get(job.queue or "", (0, 0))
+            is_gone = job.is_gone(now, purged, dropped)
+            if job.queue is not None and job.queue not in self._queues:
+                self._name(job.queue)
+            if job.seq is not None and (is_gone or job.is_anew):
+                deleted.append((job.seq,))
+                job.seq = None
             if is_gone:
-                beside.append((account.id, self._gone, rows.to_beside(account, is_gone=True)))
+                beside.append((job.id, self._gone, rows.to_beside(job, is_gone=True)))
                 self._gone += 1
-            elif account.is_rare:
-                beside.append((account.id, None, rows.to_beside(account, is_gone=False)))
-            elif account.has_beside:
-                plain.append((account.id,))
-            if account.is_rare or account.has_beside or account.forget_runs_before or account.runs:
-                noted.append(account)
+            elif job.is_rare:
+                beside.append((job.id, None, rows.to_beside(job, is_gone=False)))
+            elif job.has_beside:
+                plain.append((job.id,))
+            if job.is_rare or job.has_beside or job.forget_runs_before or job.runs:
+                noted.append(job)
             if not is_gone:
-                row = rows.to_columns(account, now)
-                if account.seq is None:
-                    inserted.append((account.id, False, *row))
+                row = rows.to_columns(job, now)
+                if job.seq is None:
+                    inserted.append((job.id, False, *row))
                 else:
-                    updated.append((*row, account.seq))
+                    updated.append((*row, job.seq))
         many = self._connection.executemany
         many(_DELETE, deleted)
         many(_UPDATE, updated)
@@ -346,26 +345,26 @@ class Index:
             many(_DELETE_BESIDE, plain)
             self._has_beside = True
         gone = {job_id for job_id, number, _ in beside if number is not None}
-        self._store_tags(accounts, gone)
+        self._store_tags(jobs, gone)
         if noted or deleted:
             self._store_lives(noted, gone)
 
-    def _store_tags(self, accounts: Iterable[Account], gone: Collection[str]) -> None:
+    def _store_tags(self, jobs: Iterable[JobHistory], gone: Collection[str]) -> None:
         changed = {}
-        for account in accounts:
-            headers = None if account.id in gone else account.headers
-            if headers != account.indexed_headers:
-                changed[account.id] = read_tags(tags.read_headers(headers))
+        for job in jobs:
+            headers = None if job.id in gone else job.headers
+            if headers != job.indexed_headers:
+                changed[job.id] = read_tags(tags.read_headers(headers))
         tags.store(self._connection, changed)
 
-    def _store_lives(self, accounts: Collection[Account], gone: Collection[str]) -> None:
+    def _store_lives(self, jobs: Collection[JobHistory], gone: Collection[str]) -> None:
         """Store runs, progress and logs."""
         many = self._connection.executemany
         # What was purged or dropped may come back, when it turns out that it was running, or replayed. What is over
         # for so long that it was forgotten may not.
-        past = {a.id for a in accounts if a.id in gone and a.state in {DONE, CANCELLED}}
+        past = {a.id for a in jobs if a.id in gone and a.state in {DONE, CANCELLED}}
         forgetting.forget_lives(self._connection, past)
-        living = [a for a in accounts if a.id not in past]
+        living = [a for a in jobs if a.id not in past]
         told = [a for a in living if a.id not in gone]
         many(_DELETE_NOTES, [(a.id,) for a in living if a.id in gone])
         many(_DELETE_RUNS, [(a.id, a.forget_runs_before) for a in living if a.forget_runs_before])

@@ -1,4 +1,4 @@
-"""Where the index of a ledger lies, and whose it is to write: one process's at a time, by a lock of the system."""
+"""The index file's path, and the file lock that allows one writing process at a time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _TABLES = "SELECT name FROM sqlite_master WHERE type = 'table'"
 
 
 def path_of(address: Address, stream: str) -> Path:
-    """Return the path of the index of a stream: as the URL says, else one of its own in the user's cache."""
+    """Return the index path from the URL, or a path in the user's cache directory."""
     chosen = address.options.get("index")
     if chosen:
         return Path(chosen).expanduser().absolute()
@@ -35,17 +35,13 @@ def path_of(address: Address, stream: str) -> Path:
 
 
 def identity_of(address: Address, stream: str) -> str:
-    """Return what tells a stream from all others. Neither user nor password are in it."""
+    """Return a text that identifies a stream. It contains no credentials."""
     hosts = ",".join(f"{host}:{port or ''}" for host, port in address.hosts)
     return f"{hosts}/{address.path or '/'} {stream}"
 
 
 def refuse_other(path: Path) -> None:
-    """Raise where another database stands in the place, such as a queue: a slip in the URL is not to cost it.
-
-    Raises:
-        FileExistsError: it does.
-    """
+    """Raise FileExistsError if the path holds another database. A typo in the URL must not delete it."""
     with contextlib.suppress(sqlite3.Error):  # no database, or a damaged one
         with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
             names = {name for (name,) in connection.execute(_TABLES)}
@@ -56,7 +52,7 @@ def refuse_other(path: Path) -> None:
 def connect(path: Path) -> sqlite3.Connection:
     """Open an index to write it."""
     connection = sqlite3.connect(path, timeout=_BUSY, isolation_level=None, check_same_thread=False)
-    connection.execute("PRAGMA synchronous = OFF")  # it is a cache: what a power cut damages is made anew
+    connection.execute("PRAGMA synchronous = OFF")  # it is a cache, and is rebuilt if damaged
     connection.execute("PRAGMA cache_size = -8192")  # ten times as much costs a dashboard 80 MB, and saves 3 % of CPU
     connection.execute("PRAGMA wal_autocheckpoint = 4000")
     return connection
@@ -68,16 +64,15 @@ def remove(path: Path) -> None:
         Path(f"{path}{ending}").unlink(missing_ok=True)
 
 
-class Claim:
-    """The right to write an index. It ends with the process, if not before."""
+class IndexLock:
+    """The lock for writing an index. The system releases it when the process ends."""
 
     def __init__(self, path: Path) -> None:
-        """Claim nothing yet."""
         self._path = Path(f"{path}.lock")
         self._descriptor: int | None = None
 
     def is_held(self) -> bool:
-        """Tell whether it is ours; somebody who took us for dead may have taken it."""
+        """Tell whether this process holds the lock. Another one may have taken it over."""
         if self._descriptor is None:
             return False
         with contextlib.suppress(FileNotFoundError):
@@ -85,11 +80,7 @@ class Claim:
         return False
 
     def take(self) -> bool:
-        """Take it, if nobody has it.
-
-        Raises:
-            OSError: there is no place for it.
-        """
+        """Acquire the lock if it is free. Raises OSError if the lock file cannot be created."""
         if self.is_held():
             return True
         self.release()
@@ -107,12 +98,11 @@ class Claim:
         return True
 
     def usurp(self) -> bool:
-        """Take it from whoever has it and does nothing."""
+        """Take the lock from a stalled holder."""
         self._path.unlink(missing_ok=True)
         return self.take()
 
     def release(self) -> None:
-        """Let others have it."""
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

@@ -1,11 +1,8 @@
-"""What one process writes to the ledger: sent along with jobs, or at once, and seen to until it is stored.
+"""Writes a process's records to the ledger stream, and retries until they are stored.
 
-To write a message costs the server as much as to take a job. So what is told of jobs that follow each other closely
-waits some ms for company, unless something is written or asked for anyway.
-
-By a channel of its own on the producer's connection, so that nothing that befalls it befalls jobs. It never raises
-and never holds anybody up for long: whoever waits for a record is called when it is stored, or when that will take
-its time; the record itself is kept, within bounds, and stored later. On the producer's I/O thread.
+A record costs the server as much as a job, so the entries of rapid enqueues are batched for a few milliseconds. The
+journal has its own channel on the producer's connection, so its errors do not affect jobs. It never raises. During an
+alarm it releases waiting callers and buffers the records. Runs on the producer's I/O thread.
 """
 
 from __future__ import annotations
@@ -20,27 +17,25 @@ from collections.abc import Callable, Iterable, Sequence
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp import codec, errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
-from dibs.brokers.rabbitmq.ledger.notifications import Answer, Answers
+from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: Seconds that what is told of jobs may wait for company, if others were handed over so shortly before, and how many
-#: bytes of it wait for no more.
+#: The longest wait in seconds for more entries, and the size in bytes that ends the wait.
 _COMPANY, _ENOUGH = 0.02, 32 * 1024
 #: How many bytes of records are kept until they are stored.
 MOST_BYTES = 16 * 1024 * 1024
-#: So many jobs that were taken back are remembered.
+#: How many withdrawn jobs are remembered.
 _MOST_WITHDRAWN = 10_000
 #: Seconds before what failed is tried again.
 _PAUSE = 1.0
@@ -57,15 +52,9 @@ class Record:
     __slots__ = ("answers", "body", "number", "on_over")
 
     def __init__(
-        self, body: bytes, on_over: Callable[[], object] | None = None, answers: Sequence[Answer] = ()
+        self, body: bytes, on_over: Callable[[], object] | None = None, answers: Sequence[Notification] = ()
     ) -> None:
-        """Prepare it.
-
-        Args:
-            body: entries.
-            on_over: is called once, when it is stored or need not be waited for.
-            answers: are sent behind it.
-        """
+        """`on_over` is called once, when `body` is stored or no longer worth waiting for. `answers` follow it."""
         self.body = body
         self.on_over = on_over
         self.answers = answers
@@ -73,7 +62,7 @@ class Record:
         self.number = 0
 
     def release(self) -> None:
-        """Let whoever waits for it go on."""
+        """Call `on_over`, at most once."""
         on_over, self.on_over = self.on_over, None
         if on_over is not None:
             on_over()
@@ -82,12 +71,12 @@ class Record:
 class Journal:
     """The records of one process."""
 
-    def __init__(self, streams: Streams, answers: Answers) -> None:
+    def __init__(self, streams: Streams, answers: Notifier) -> None:
         self._streams = streams
         self._answers = answers
         self._connection: Connection | None = None
         self._publisher: Publisher[Record] | None = None
-        self._chores = Chores()
+        self._background = BackgroundTasks()
         self._is_opening = False
         self._is_blocked = False
         #: There is no ledger to be reached by this connection.
@@ -99,22 +88,22 @@ class Journal:
         #: How many connections the server ended since then.
         self._crashes = 0
         self._numbers = itertools.count(1)
-        #: Records of jobs that were handed over, which wait for company, and what ends their wait.
+        #: Enqueue entries that wait to be batched.
         self._held: list[bytes] = []
-        #: When something was told of jobs last.
+        #: The time of the last `announce`.
         self._announced = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         #: Not sent, or to be sent again.
         self._waiting: deque[Record] = deque()
         self._bytes = 0
         self._lost = 0
-        #: Jobs that were taken back, those handed over last: the same message may come again.
+        #: The most recently withdrawn jobs. The caller may enqueue them again.
         self.withdrawn: dict[str, None] = {}
-        #: Who is told as soon as all records below a number are stored.
+        #: Callbacks that are due once all records below their number are stored.
         self._asked: deque[tuple[int, Callable[[], object]]] = deque()
 
     def on_open(self, connection: Connection) -> None:
-        """Write by this connection from now on, should there be something to write."""
+        """Use this connection from now on."""
         self._connection, self._publisher = connection, None
         self._is_missing, self._is_blocked = self._is_hopeless, False
         self._declares = 0
@@ -122,7 +111,7 @@ class Journal:
             self._open_soon()
 
     def announce(self, bodies: Iterable[bytes]) -> bytes:
-        """Take on records of jobs that are handed over; return what sends them along, should that not wait."""
+        """Add enqueue entries. Return the frames to write together with the jobs, unless the entries are batched."""
         loop = asyncio.get_running_loop()
         before, self._announced = self._announced, loop.time()
         self._held += bodies
@@ -133,34 +122,29 @@ class Journal:
         return b""
 
     def write(self, record: Record) -> None:
-        """Have a record stored."""
+        """Send a record now."""
         self._flush([record])
 
     def withdraw(self, ids: Sequence[str], queue: str) -> None:
-        """Say that these jobs, of which records went out, were not stored after all.
-
-        Args:
-            ids: the jobs'.
-            queue: of one of them; nothing hangs on it.
-        """
+        """Record that these announced jobs were not stored. `queue` is the queue of any of them."""
         self.withdrawn.update(dict.fromkeys(ids))
         while len(self.withdrawn) > _MOST_WITHDRAWN:
             del self.withdrawn[next(iter(self.withdrawn))]
         self.write(Record(entries.encode([Dropped(list(ids), queue, now_ms())])))
 
     def block(self) -> None:
-        """Keep all until the server takes messages again, and nobody waiting for it."""
+        """Buffer records during an alarm, and release their callers."""
         self._is_blocked = True
         for record in self._unstored():
             record.release()
 
     def unblock(self) -> None:
-        """Go on."""
+        """Send the buffered records."""
         self._is_blocked = False
         self._flush()
 
     def call_when_told(self, on_told: Callable[[], object]) -> None:
-        """Call `on_told` as soon as all is stored that there is to be stored now."""
+        """Call `on_told` once all records written so far are stored."""
         self._flush()
         self._asked.append((next(self._numbers), on_told))
         self._tell_who_asked()
@@ -171,7 +155,7 @@ class Journal:
             self._publisher.channel.connection.write(frames)
 
     def _frames(self, records: Iterable[Record] = ()) -> bytes:
-        """Take on what waits for company, and records; return what sends all that can be sent now."""
+        """Queue the batched entries and these records, and return the frames that can be written now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -187,13 +171,13 @@ class Journal:
             return b""
         if self._is_blocked:
             return b""
-        letters = []
+        envelopes = []
         exchange = self._streams.names.ledger
         for record in self._waiting:
-            header = fields.encode({"app_id": "dibs", "message_id": str(record.number)})
-            letters.append((Letter(exchange, "", header, record.body), record))
+            header = codec.encode({"app_id": "dibs", "message_id": str(record.number)})
+            envelopes.append((Envelope(exchange, "", header, record.body), record))
         self._waiting.clear()
-        return self._publisher.frames(letters)
+        return self._publisher.frames(envelopes)
 
     def _take(self, record: Record) -> None:
         if self._is_missing:
@@ -219,7 +203,7 @@ class Journal:
         self._pass(record)
 
     def _pass(self, record: Record) -> None:
-        """Go on without a record's being stored."""
+        """Release a record's caller and send its notifications."""
         record.release()
         self._answers.send(record.answers)
 
@@ -227,10 +211,10 @@ class Journal:
         connection = self._connection
         if connection is not None and connection.is_open and not (self._is_opening or self._is_missing):
             self._is_opening = True
-            self._chores.begin(self._open(connection, pause, declares=declares))
+            self._background.begin(self._open(connection, pause, declares=declares))
 
     async def _open(self, connection: Connection, pause: float, *, declares: bool) -> None:
-        """Open the channel; a stream that is not there tells itself by what is written to it."""
+        """Open the channel. A missing stream is detected by the first publish."""
         is_down = False
         try:
             await asyncio.sleep(pause)
@@ -238,11 +222,11 @@ class Journal:
                 await self._streams.declare(connection)
             publisher = await Publisher.open(connection, self._answer, self._tell_who_asked)
         except exceptions.ChannelClosedByBroker as error:
-            is_down = faults.is_down(error)
+            is_down = errors.is_down(error)
             if self._connection is connection and not is_down:
-                self._miss(faults.text_of(error))
+                self._miss(errors.text_of(error))
         except exceptions.AMQPError as error:  # the connection is lost: the next one opens its own
-            if declares and faults.code_of(error) >= faults.NOT_IMPLEMENTED:
+            if declares and errors.code_of(error) >= errors.NOT_IMPLEMENTED:
                 self._on_crash(error)
         else:
             if self._connection is connection and publisher.channel.is_open:
@@ -257,17 +241,17 @@ class Journal:
     def _on_crash(self, error: Exception) -> None:
         """Pause writing if the stream keeps costing the connection, which jobs need too."""
         self._crashes += 1
-        if faults.has_no_streams(error):
+        if errors.has_no_streams(error):
             self._streams.absence = error
         elif self._crashes >= CRASHES:
             asyncio.get_running_loop().call_later(_REST.delay_after(self._crashes - CRASHES + 1), self._hope)
         else:
             return
         self._is_hopeless = True
-        self._miss(faults.text_of(error))
+        self._miss(errors.text_of(error))
 
     def _hope(self) -> None:
-        """Write again from now on: the server may have mended what was wrong with its stream."""
+        """Resume writing. The stream may have recovered."""
         self._is_hopeless = self._is_missing = False
 
     def _miss(self, reason: str) -> None:
@@ -284,7 +268,7 @@ class Journal:
     def _answer(self, record: Record, state: PublishState) -> None:
         if state == PublishState.RETURNED:
             self._waiting.append(record)
-            self._mend("it leads to no stream")
+            self._recover("it leads to no stream")
         elif state == PublishState.REFUSED:  # the stream has no leader now
             self._waiting.append(record)
             asyncio.get_running_loop().call_later(_PAUSE, self._flush)
@@ -296,10 +280,10 @@ class Journal:
                 self._lost = 0
             self._pass(record)
 
-    def _mend(self, why: str) -> None:
-        """Make the streams, and send all again by a new channel."""
+    def _recover(self, why: str) -> None:
+        """Declare the streams, and send the records again on a new channel."""
         if self._publisher is not None:
-            self._chores.begin(_close(self._publisher.channel))
+            self._background.begin(_close(self._publisher.channel))
         self._take_back()
         self._declares += 1
         if self._declares > _TRIES:
@@ -316,19 +300,19 @@ class Journal:
 
     def _on_channel_closed(self, reason: Exception) -> None:
         sent = self._take_back()
-        match faults.code_of(reason):
-            case faults.NOT_FOUND:
-                self._mend(faults.text_of(reason))
-            case faults.ACCESS_REFUSED:
-                self._miss(faults.text_of(reason))
-            case faults.PRECONDITION_FAILED:
-                limit = faults.size_limit_of(reason) or 0
+        match errors.code_of(reason):
+            case errors.NOT_FOUND:
+                self._recover(errors.text_of(reason))
+            case errors.ACCESS_REFUSED:
+                self._miss(errors.text_of(reason))
+            case errors.PRECONDITION_FAILED:
+                limit = errors.size_limit_of(reason) or 0
                 for record in sent:
                     if len(record.body) > limit:  # it would close the next channel too
                         self._waiting.remove(record)
                         self._lose(record)
                 self._open_soon()
-            case faults.INTERNAL_ERROR if sent:
+            case errors.INTERNAL_ERROR if sent:
                 self._on_crash(reason)
             case _:
                 self._open_soon(_PAUSE)

@@ -1,6 +1,6 @@
-"""Tells the ledger of runs that go on for a while, so that it knows of those that are lost with this worker.
+"""Records the start of long runs, so that the ledger can show a run whose worker died.
 
-Nothing is told of short ones, so watching costs by the second, not by the job. On the consumer's I/O thread.
+Short runs are not recorded, so there is no cost per job. Runs on the consumer's I/O thread.
 """
 
 from __future__ import annotations
@@ -12,21 +12,15 @@ from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.ledger.snapshot import Running, Snapshot
 from dibs.model.message import Delivery, Message, now_ms
 
-#: Seconds that a run goes on before it is told of.
+#: Seconds after which a run is recorded.
 _WHILE = 1.0
 
 
-class Beginnings:
-    """Those of one worker's runs."""
+class LongRuns:
+    """Watches the runs of one worker."""
 
     def __init__(self, worker: str, held: Callable[[], Iterable[Delivery]], tell: Callable[[Sequence[Began]], None]):
-        """Know of none.
-
-        Args:
-            worker: `host:pid`.
-            held: returns the messages that this worker has, by their ids.
-            tell: has entries written to the ledger.
-        """
+        """`held` returns the worker's deliveries, and `tell` writes entries to the ledger."""
         self._worker = worker
         self._held = held
         self._tell = tell
@@ -35,13 +29,13 @@ class Beginnings:
         self._timer: asyncio.TimerHandle | None = None
 
     def see(self, snapshot: Snapshot) -> None:
-        """Take in what the worker says that it runs now."""
+        """Update the running jobs from a snapshot."""
         self._running = [running for executor in snapshot.executors for running in executor.running]
         if self._running and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_WHILE, self._look)
 
     def _look(self) -> None:
-        """Tell of what has gone on for long enough by now, and look again while something has not."""
+        """Record the runs that are old enough, and check again later if others are not."""
         self._timer = None
         held = {delivery.message.id: delivery.message for delivery in self._held()}
         latest = now_ms() - round(_WHILE * 1000)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Iterable
 
-from dibs.brokers.rabbitmq.ledger.history import READY, Account, Beginning
+from dibs.brokers.rabbitmq.ledger.history import READY, Beginning, JobHistory
 
 # Both are served by dibs_runs_of.
 _ENDED = """
@@ -21,24 +21,24 @@ INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error) VAL
 """
 
 
-def find(connection: sqlite3.Connection, account: Account) -> None:
+def find(connection: sqlite3.Connection, job: JobHistory) -> None:
     """Tell an account which of its runs that began were lost; those that ended it need not remember."""
-    if not account.had_begun:
+    if not job.had_begun:
         return
-    ended = [run[:4] for run in (*account.runs, account.last_run) if run is not None]
-    ended += connection.execute(_ENDED, (account.id, account.forget_runs_before)).fetchall()
-    over = {_beginning_of(run, account.begun) for run in ended}
-    unfinished = [begun for begun in account.begun if begun not in over]
+    ended = [run[:4] for run in (*job.runs, job.last_run) if run is not None]
+    ended += connection.execute(_ENDED, (job.id, job.forget_runs_before)).fetchall()
+    over = {_beginning_of(run, job.begun) for run in ended}
+    unfinished = [begun for begun in job.begun if begun not in over]
     # A finished beginning stays if its end could otherwise be taken for that of an unfinished one.
     confusable = {(attempt, worker) for attempt, _, worker in unfinished}
-    account.begun = [begun for begun in account.begun if (begun[0], begun[2]) in confusable]
-    moments = {account.replayed, *(run[1] for run in ended), *(begun[1] for begun in unfinished)}
-    if account.state != READY:
-        moments.add(account.started or account.ended or 0)
-    account.lost = []
+    job.begun = [begun for begun in job.begun if (begun[0], begun[2]) in confusable]
+    moments = {job.replayed, *(run[1] for run in ended), *(begun[1] for begun in unfinished)}
+    if job.state != READY:
+        moments.add(job.started or job.ended or 0)
+    job.lost = []
     for attempt, started, worker in unfinished:
         if later := [moment for moment in moments if moment > started]:
-            account.lost.append((attempt, started, min(later), worker, "lost", None))
+            job.lost.append((attempt, started, min(later), worker, "lost", None))
 
 
 def _beginning_of(run: tuple[int, int, int | None, str], begun: Iterable[Beginning]) -> Beginning | None:
@@ -48,7 +48,7 @@ def _beginning_of(run: tuple[int, int, int | None, str], begun: Iterable[Beginni
     return max((each for each in candidates if each[1] <= started or each[1] < (ended or 0)), default=None)
 
 
-def store(connection: sqlite3.Connection, accounts: Collection[Account]) -> None:
+def store(connection: sqlite3.Connection, jobs: Collection[JobHistory]) -> None:
     """Store what `find` found of these accounts."""
-    connection.executemany(_FORGET, [(account.id,) for account in accounts])
-    connection.executemany(_PUT, [(account.id, *run) for account in accounts for run in account.lost])
+    connection.executemany(_FORGET, [(job.id,) for job in jobs])
+    connection.executemany(_PUT, [(job.id, *run) for job in jobs for run in job.lost])

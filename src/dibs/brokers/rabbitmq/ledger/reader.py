@@ -1,7 +1,6 @@
-"""Reading a stream of the server: from some place on, in batches, live. Runs on a connection's I/O thread.
+"""Reads a RabbitMQ stream in batches from a given position. Runs on a connection's I/O thread.
 
-A reader sees every entry from its start on, in order, once per connection; whoever wants it more often than that
-remembers the offset. It knows bodies, not what they say.
+A reader sees each entry once and in order. To resume on a new connection, the caller must remember the offset.
 """
 
 from __future__ import annotations
@@ -14,29 +13,26 @@ from pika.exceptions import AMQPError, ChannelClosedByClient
 
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.frames import Sieve, Tap
+from dibs.brokers.rabbitmq.amqp.frames import Assembler, FrameFilter
 
-#: Where to begin: "first", behind the newest with "next", at an offset, or so long ago, by the server's clock ("90s";
-#: it may be some entries earlier).
+#: An offset, "first", "next", or an age by the server's clock such as "90s", which may start slightly earlier.
 Start = int | str
 
-#: Offset and body of entries that stand one behind the other.
+#: The offsets and bodies of consecutive entries.
 Batch = list[tuple[int, bytes]]
 
-#: How many may be on their way, and after how many they are acknowledged: an acknowledgement costs the server a read.
+#: The prefetch, and how many entries one acknowledgement covers. Each acknowledgement costs the server a read.
 _WINDOW, _ACKNOWLEDGED = 2000, 500
-#: How long an acknowledgement may wait for company. The server's limit for it is half an hour.
+#: The longest delay of an acknowledgement, in seconds.
 _ACKNOWLEDGED_WITHIN = 1.0
-#: The server writes entries of its own that nobody is given, one for each segment: so many numbers that are left out
-#: mean nothing.
+#: The server writes one hidden entry per segment, so a gap of up to this many offsets is not a loss.
 OWN_ENTRIES = 16
-#: The header that servers put on what they deliver from a stream, with the type of its value: a signed number of
-#: eight bytes.
+#: The encoded name and type of the offset header.
 _OFFSET = b"\x0fx-stream-offsetl"
 _LONG = struct.Struct(">q")
 
 
-class StreamTap(Tap):
+class StreamAssembler(Assembler):
     """Offsets and bodies of one stream, in its order."""
 
     def __init__(self, on_batch: Callable[[Batch], None]) -> None:
@@ -46,14 +42,12 @@ class StreamTap(Tap):
         self._offset = -1
 
     def take(self, body: bytes) -> None:
-        """Take in an entry."""
         found = self.header.find(_OFFSET)
-        # It is always there. Should it not be, the next number is the best guess.
+        # The server always sets the header; the fallback is a guess.
         self._offset = _LONG.unpack_from(self.header, found + len(_OFFSET))[0] if found >= 0 else self._offset + 1
         self._batch.append((self._offset, body))
 
-    def hand_on(self) -> None:
-        """Hand on what came."""
+    def flush(self) -> None:
         if self._batch:
             batch, self._batch = self._batch, []
             self._on_batch(batch)
@@ -64,14 +58,13 @@ class StreamReader:
 
     def __init__(self, channel: Channel, name: str, start: Start, on_batch: Callable[[Batch], None]) -> None:
         self.name = name
-        #: The offset of the entry to come; None: not known before the first one came.
+        #: The next offset, or None until it is known.
         self.next: int | None = start if isinstance(start, int) else 0 if start == "first" else None
         #: How many entries were gone before they were read: the server had deleted them, as they were too old.
         self.missed = 0
         self._channel = channel
-        #: Is called with what came.
         self.on_batch = on_batch
-        self._tap = StreamTap(self._take)
+        self._assembler = StreamAssembler(self._take)
         self._acknowledged = 0
         self._is_cancelled = False
         self._timer: asyncio.TimerHandle | None = None
@@ -87,36 +80,27 @@ class StreamReader:
         on_batch: Callable[[Batch], None],
         on_closed: Callable[[BaseException], None] | None = None,
     ) -> StreamReader:
-        """Begin to read.
+        """Start reading. If the offset `start` was deleted, start at the oldest entry.
 
-        Args:
-            connection: to the server.
-            name: the stream's, with the namespace.
-            start: where to begin. At an offset that is gone it begins with the oldest entry that there is.
-            on_batch: is called with what came.
-            on_closed: is called when the server ends it: the stream was deleted, or the channel was closed.
+        `on_closed` is called if the stream is deleted or the server closes the channel.
 
         Raises:
-            AMQPError: there is no such stream, it may not be read, or the connection was lost.
+            AMQPError: the stream does not exist or may not be read, or the connection was lost.
         """
         reader = cls(await Channel.open(connection), name, start, on_batch)
         reader._channel.watch(reader._fail)
         if on_closed is not None:
             reader._channel.watch(on_closed)
         reader._channel.raw.add_on_cancel_callback(lambda _: reader._on_cancelled(on_closed))
-        await _consume(reader._channel, reader._tap, name, start, _WINDOW)
+        await _consume(reader._channel, reader._assembler, name, start, _WINDOW)
         return reader
 
     async def end(self) -> int:
-        """Return the offset behind the last entry that the stream has now; 0: it is empty."""
+        """Return the offset after the stream's last entry, or 0 if it is empty."""
         return await end_of(self._channel.connection, self.name)
 
     async def reach(self, offset: int) -> None:
-        """Wait until all entries before `offset` were handed on.
-
-        Raises:
-            AMQPError: the channel was closed.
-        """
+        """Wait until all entries before `offset` are read. Raises AMQPError if the channel closes."""
         if (self.next or 0) >= offset:
             return
         if not self._channel.is_open:
@@ -131,7 +115,7 @@ class StreamReader:
         return self._channel.is_open and not self._is_cancelled
 
     async def close(self) -> None:
-        """Read no more."""
+        """Stop reading."""
         if self._timer is not None:
             self._timer.cancel()
         self._fail(ChannelClosedByClient(0, "The reader was closed"))
@@ -143,7 +127,7 @@ class StreamReader:
             self.missed += first - self.next
         self.on_batch(batch)
         self.next = newest + 1
-        if self._tap.tag - self._acknowledged >= _ACKNOWLEDGED:
+        if self._assembler.tag - self._acknowledged >= _ACKNOWLEDGED:
             self._acknowledge()
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_ACKNOWLEDGED_WITHIN, self._acknowledge)
@@ -160,8 +144,8 @@ class StreamReader:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        if self._channel.is_open and self._tap.tag > self._acknowledged:  # twice would cost the channel
-            self._acknowledged = self._tap.tag
+        if self._channel.is_open and self._assembler.tag > self._acknowledged:  # a repeated one closes the channel
+            self._acknowledged = self._assembler.tag
             self._channel.raw.basic_ack(self._acknowledged, multiple=True)
 
     def _on_cancelled(self, on_closed: Callable[[BaseException], None] | None) -> None:
@@ -179,60 +163,52 @@ class StreamReader:
 
 
 async def end_of(connection: Connection, name: str) -> int:
-    """Return the offset behind the last entry that a stream has now; 0: it is empty.
+    """Return the offset after a stream's last entry, or 0 if it is empty. Raises as `StreamReader.open` does.
 
-    The server's count of messages lags seconds behind, so this looks at the last entries themselves.
-
-    Raises:
-        AMQPError: there is no such stream, it may not be read, or the connection was lost.
+    The server's message count lags by seconds, so this reads the last entries.
     """
     seen = await _glance(connection, name, "last", MAX_PREFETCH)  # the last chunk fits
     return 0 if seen is None else seen[1] + 1
 
 
 async def offset_at(connection: Connection, name: str, start: Start) -> int | None:
-    """Return the offset of the first entry that is read from there; None: there is none yet.
-
-    Raises:
-        AMQPError: as above.
-    """
+    """Return the offset of the first entry from `start` on, or None. Raises as `StreamReader.open` does."""
     seen = await _glance(connection, name, start, 1)
     return None if seen is None else seen[0]
 
 
 async def _glance(connection: Connection, name: str, start: Start, window: int) -> tuple[int, int] | None:
-    """Return the first and the last offset of what is there from `start` on, as far as the window reaches."""
+    """Return the first and last offset of up to `window` entries from `start` on."""
     channel = await Channel.open(connection)
     seen: list[int] = []
 
     def take(batch: Batch) -> None:
         seen.extend((batch[0][0], batch[-1][0]))
 
-    tap = StreamTap(take)
-    await _consume(channel, tap, name, start, window)
-    # What is there for a new consumer the server's channel learns from the stream. That there is nothing is sure when
-    # the channel has asked the stream twice more: the second question was sent when the first was answered, and it
-    # was answered behind what the stream had for the first consumer.
+    assembler = StreamAssembler(take)
+    await _consume(channel, assembler, name, start, window)
+    # Two more requests prove that the stream is empty: the second is answered after any deliveries for the first
+    # consumer.
     for _ in range(2):
         if not seen:
-            await _consume(channel, tap, name, "next", None)
-    await channel.round_trip()  # behind all that fits into the window
+            await _consume(channel, assembler, name, "next", None)
+    await channel.round_trip()
     await _close(channel)
     return (min(seen), max(seen)) if seen else None
 
 
-async def _consume(channel: Channel, tap: Tap, name: str, start: Start, window: int | None) -> None:
+async def _consume(channel: Channel, assembler: Assembler, name: str, start: Start, window: int | None) -> None:
     number = channel.raw.channel_number
-    sieve = Sieve.of(channel.connection)
-    sieve.put(number, tap)
-    channel.watch(lambda _: sieve.remove(number))
+    frame_filter = FrameFilter.of(channel.connection)
+    frame_filter.put(number, assembler)
+    channel.watch(lambda _: frame_filter.remove(number))
     try:
         if window is not None:
             await channel.call(channel.raw.basic_qos, prefetch_count=window)
         await channel.call(
             channel.raw.basic_consume,
             queue=name,
-            on_message_callback=lambda *_: None,  # the tap has them
+            on_message_callback=lambda *_: None,  # the assembler intercepts them
             arguments={"x-stream-offset": start},
         )
     except asyncio.CancelledError:  # timed out: each further try would leave another channel open
@@ -247,4 +223,4 @@ async def _close(channel: Channel) -> None:
         await channel.close()
     except AMQPError:
         pass  # closed already
-    Sieve.of(connection).remove(number)
+    FrameFilter.of(connection).remove(number)

@@ -1,7 +1,7 @@
-"""The reply queue of a process: where it is told how the jobs ended that it waits for, and how the workers are.
+"""A process's reply queue, which receives outcomes and roll call answers on its own connection.
 
-One queue for all that a process waits for, made when it first waits. Jobs that are handed over from then on name it.
-What ended before, or while the connection was gone, is looked for in the ledger's stream. On a connection of its own.
+The queue is declared when the process first waits, and later jobs name it in `reply_to`. Outcomes of earlier jobs,
+and those missed during an outage, are searched in the ledger stream.
 """
 
 from __future__ import annotations
@@ -20,15 +20,14 @@ import msgspec
 import pika
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.results import Lookout
+from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
 from dibs.ledger.life import Ending
@@ -72,7 +71,7 @@ class _Call:
 
 
 class Replies:
-    """The reply queue, and who waits by it. May be shared between threads."""
+    """The reply queue and the futures that wait on it. Thread-safe."""
 
     def __init__(self, address: Address, streams: Streams, on_queue: Callable[[str], None]) -> None:
         """Begin to make it, in the background.
@@ -85,7 +84,7 @@ class Replies:
         self._names = streams.names
         self._queue = self._new_name()
         self._on_queue = on_queue
-        #: What was handed over after this time (ms) was told of here, or will be. None: the queue is not there.
+        #: Jobs enqueued after this time (ms) report to the queue. None while the queue does not exist.
         self._since: int | None = None
         self._silence = _SILENT_BEATS * 1000 * heartbeat(address)
         self._lost_at = now_ms()
@@ -94,10 +93,10 @@ class Replies:
         self._setting_up: asyncio.Task[None] | None = None
         self._is_set_up = asyncio.Event()
         self._waiting: dict[str, list[Future[Ending | None]]] = {}
-        #: What was told, oldest first: somebody may ask for it, or ask again.
+        #: Recent outcomes, oldest first.
         self._remembered: OrderedDict[str, Ended] = OrderedDict()
         self._remembered_bytes = 0
-        self._lookout = Lookout(streams, self._on_ended, self._on_unreadable)
+        self._watcher = ResultWatcher(streams, self._on_ended, self._on_unreadable)
         #: Roll calls that go on, by what they are marked with.
         self._calls: dict[str, _Call] = {}
         self._counting: asyncio.Task[int] | None = None
@@ -107,52 +106,52 @@ class Replies:
         self._link = Link(address, "replies", on_open=self.on_open, on_lost=self.on_lost, on_refused=self.on_refused)
 
     def watch(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002 -- the API's word
-        """Have a future told how a job ends that this process has handed over. Its id is of dibs' own making."""
+        """Resolve a future with the outcome of a job that this process enqueued under a generated id."""
         if not self._link.has_thread:
             raise UsageError("Cannot wait for a result: Python is exiting and starts no more threads.")
         self._link.post(self._watch, id, future, made_at(id))
 
     def watch_from(self, offset: int, id: str, future: Future[Ending | None]) -> None:  # noqa: A002
-        """Have a future told how a job ends, which it had not before this entry of the ledger."""
+        """Resolve a future with the outcome of a job that had not ended before this ledger offset."""
         self._link.post(self._watch, id, future, None, offset)
 
     def call_roll(self, timeout: float) -> Callable[[], list[Snapshot]]:
-        """Ask all workers how they are. Call what is returned to wait for what those said that answered soon.
+        """Ask all workers for their snapshots. Return a function that waits for the answers.
 
-        That raises BrokerError where nobody can be asked; BrokerBusy, and soon, during an alarm.
+        It raises BrokerBusy during an alarm, and a BrokerError if the request fails.
         """
         call = self._link.begin(self._call_roll_unless_blocked)
         return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "asking the workers how they are")
 
     def close(self) -> None:
-        """Let go of the connection. Who still waits is told that."""
+        """Disconnect, and fail the waiting futures."""
         self._link.close(is_heard=not self._is_blocked.is_set())
         closed = DibsError("The broker was closed while waiting for a job's result.")
         self._fail(self._waiting, closed)  # the I/O thread has ended
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     def on_open(self, connection: Connection) -> None:
-        """Make the queue anew: it went with the connection before. Look for what was missed."""
+        """Declare the queue again, and search for the outcomes that were missed."""
         self._is_set_up.clear()
         self._is_blocked.clear()
         connection.watch_alarms(self._block, self._is_blocked.clear)
         self._setting_up = asyncio.get_running_loop().create_task(self._set_up(connection))
         for job_id in self._waiting:
-            self._lookout.look_for(job_id, since=self._lost_at)
-        self._lookout.on_open(connection)
+            self._watcher.look_for(job_id, since=self._lost_at)
+        self._watcher.on_open(connection)
 
     def on_lost(self, _: BaseException) -> None:
-        """Count as missed what is told from now on."""
+        """Note from when outcomes may have been missed."""
         self._lost_at, self._channel, self._since = now_ms() - self._silence, None, None
-        self._lookout.on_lost()
+        self._watcher.on_lost()
 
     def on_refused(self, error: AccessRefused) -> None:
-        """Tell all that wait."""
+        """Fail the waiting futures."""
         self._fail(self._waiting, error)
 
     def _on_unreadable(self, ids: Collection[str], error: BaseException) -> None:
-        """Tell those that wait for these jobs, which may be over, that nobody would ever say so."""
+        """Fail the futures of jobs whose outcome cannot be searched."""
         self._fail(ids, refusal(self._link.location, self._names.ledger, error))
 
     def _fail(self, ids: Collection[str], why: DibsError) -> None:
@@ -174,7 +173,7 @@ class Replies:
                 raw.basic_consume, queue=self._queue, on_message_callback=self._on_message, auto_ack=True
             )
         except exceptions.AMQPError as error:
-            if faults.code_of(error) == faults.LOCKED:  # by the last connection, whose end the server has not noticed
+            if errors.code_of(error) == errors.LOCKED:  # by the last connection, whose end the server has not noticed
                 self._queue = self._new_name()
                 await self._set_up(connection)
             else:
@@ -211,17 +210,17 @@ class Replies:
             lambda future: self._link.post(self._leave, id, future) if future.cancelled() else None
         )
         if may_come_again or offset is not None or self._since is None or made is None or made <= self._since:
-            self._lookout.look_for(id, since=made or 0, offset=offset)
+            self._watcher.look_for(id, since=made or 0, offset=offset)
 
     def _leave(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002
         futures = self._waiting.get(id, [])
         if future in futures:
             futures.remove(future)
         if not futures and self._waiting.pop(id, None) is not None:
-            self._lookout.forget(id)
+            self._watcher.forget(id)
 
     def _on_message(self, _channel: Any, _method: Any, properties: Encoded, body: bytes) -> None:
-        mark = fields.decode(properties.data).get("correlation_id")
+        mark = codec.decode(properties.data).get("correlation_id")
         if mark is None:
             for entry in entries.decode(body):
                 if isinstance(entry, Ended) and entry.is_final:
@@ -233,12 +232,12 @@ class Replies:
         self._remember(entry)
         futures = self._waiting.pop(entry.id, None)
         if futures is not None:
-            self._lookout.forget(entry.id)
+            self._watcher.forget(entry.id)
             for future in futures:
                 _resolve(future, _ending_of(entry))
 
     def _remember(self, entry: Ended) -> None:
-        """Keep it for who asks later, or again. Of what was forgotten the stream is asked."""
+        """Cache an outcome. Evicted ones are searched in the stream."""
         before = self._remembered.pop(entry.id, None)
         if before is not None:
             self._remembered_bytes -= _bytes_of(before)
@@ -293,7 +292,7 @@ class Replies:
                     call.is_news.clear()
         finally:
             del self._calls[mark]
-        if channel.reason is not None and faults.code_of(channel.reason) != faults.NOT_FOUND:
+        if channel.reason is not None and errors.code_of(channel.reason) != errors.NOT_FOUND:
             raise channel.reason
         await channel.close()
         # Where there is no exchange there never was a worker.
@@ -308,7 +307,7 @@ class Replies:
 
     def _on_return(self, properties: Any) -> None:
         """End a roll call that no worker can hear."""
-        call = self._calls.get(fields.decode(properties.data).get("correlation_id", ""))
+        call = self._calls.get(codec.decode(properties.data).get("correlation_id", ""))
         if call is not None:
             call.is_returned = True
             call.is_news.set()
@@ -322,14 +321,11 @@ async def _count(connection: Connection, queue: str) -> int:
 
 
 async def _declare(connection: Connection, exchange: str) -> None:
-    """Make the exchange that leads to reply queues. Who may not does with the one that others have made.
-
-    Also where nothing else may be declared: a reply queue has to be in any case.
-    """
+    """Declare the reply exchange if permitted. `declare=False` does not apply, as for the reply queue."""
     try:
         await request(connection, "exchange_declare", exchange=exchange, durable=True)
     except exceptions.ChannelClosedByBroker as error:
-        if faults.code_of(error) != faults.ACCESS_REFUSED:
+        if errors.code_of(error) != errors.ACCESS_REFUSED:
             raise
 
 

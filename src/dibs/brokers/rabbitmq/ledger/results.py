@@ -1,7 +1,6 @@
-"""Looks for the ends of some jobs in the ledger's stream, without an index: in memory, while somebody waits.
+"""Finds the outcomes of awaited jobs in the ledger stream, without an index. Runs on a connection's I/O thread.
 
-One reader follows the stream live. What may have ended before is looked for in rounds: each reads once from the
-earliest place that is wanted to the end, for all jobs that were named meanwhile. On a connection's I/O thread.
+One reader follows the stream live. Earlier outcomes are searched in rounds, each for all newly awaited jobs.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from collections.abc import Callable, Collection
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Replayed
@@ -20,16 +19,16 @@ from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, off
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
 
-#: Seconds that are read besides, so that no age is too young by a rounding.
+#: Extra seconds to read, against rounding errors.
 _SLACK = 5
-#: How long the stream is followed though nobody waits, and how long a round waits for others.
+#: Seconds to keep following an unneeded stream, and to collect jobs for a round.
 _IDLE, _GATHERED_WITHIN = 5.0, 0.01
-#: How long to wait before trying again what the server did not let be done.
+#: Seconds before a failed round is retried.
 _PAUSE = 1.0
 
 
-class Lookout:
-    """What one process looks for. It comes through lost connections: the next one reads what was missed."""
+class ResultWatcher:
+    """Watches the jobs that one process waits for, across reconnects."""
 
     def __init__(
         self,
@@ -37,56 +36,43 @@ class Lookout:
         on_ended: Callable[[Ended], None],
         on_refused: Callable[[Collection[str], BaseException], None],
     ) -> None:
-        """Look for nothing yet.
-
-        Args:
-            streams: of the namespace.
-            on_ended: is called for each end of a job that is looked for.
-            on_refused: is called with the jobs that can't be looked for: there is no stream, or this user may not
-                read it.
-        """
+        """`on_ended` gets each outcome found. `on_refused` gets the job ids if the stream is missing or forbidden."""
         self._streams = streams
         self._stream = streams.names.ledger
         self._on_ended = on_ended
         self._on_refused = on_refused
-        #: Each with since when it may have ended, in ms since 1970, or with the offset behind which it has.
+        #: The earliest time (ms since 1970) and offset at which each job may have ended.
         self._wanted: dict[str, tuple[int, int | None]] = {}
-        #: Those of them that the next round looks for.
+        #: The jobs for the next round.
         self._fresh: set[str] = set()
         self._connection: Connection | None = None
         self._live: StreamReader | None = None
         self._round: asyncio.Task[None] | None = None
-        #: What a round found, in the stream's order: it may come to a replay, which counts for what ended before it.
+        #: The outcomes found in this round. A later replay entry may still void them.
         self._found: dict[str, list[Ended]] = {}
         self._idle: asyncio.TimerHandle | None = None
 
     def look_for(self, id: str, *, since: int, offset: int | None = None) -> None:  # noqa: A002 -- the API's word
-        """Look for the end of a job, until it is found or `forget` is called.
-
-        Args:
-            id: the job's.
-            since: it has not ended before this time, by this machine's clock.
-            offset: nor before this entry of the stream, if that is known.
-        """
+        """Watch a job until it ends or is forgotten. It did not end before the local time `since` or `offset`."""
         if id not in self._wanted or offset is not None:
             self._wanted[id] = since, offset
         self._fresh.add(id)
         self._begin()
 
     def forget(self, id: str) -> None:  # noqa: A002
-        """Look for it no more."""
+        """Stop watching a job."""
         self._wanted.pop(id, None)
         self._fresh.discard(id)
         self._rest()
 
     def on_open(self, connection: Connection) -> None:
-        """Go on by this connection, from where it was not followed any more."""
+        """Resume on this connection."""
         self._connection = connection
         self._fresh.update(self._wanted)
         self._begin()
 
     def on_lost(self) -> None:
-        """Do without a connection."""
+        """Pause until the next connection."""
         self._connection = self._live = None
         if self._round is not None:
             self._round.cancel()
@@ -97,7 +83,7 @@ class Lookout:
             self._round = asyncio.get_running_loop().create_task(self._look(self._connection))
 
     async def _look(self, connection: Connection) -> None:
-        """Look through what may have been missed, round after round, until nothing new is wanted."""
+        """Run rounds until no new job is left."""
         pause = _GATHERED_WITHIN
         while self._fresh and connection.is_open:
             await asyncio.sleep(pause)
@@ -106,7 +92,7 @@ class Lookout:
                 await self._look_through(connection, looked)
                 pause = _GATHERED_WITHIN
             except exceptions.AMQPError as error:
-                why = error if faults.code_of(error) == faults.ACCESS_REFUSED else self._streams.absence
+                why = error if errors.code_of(error) == errors.ACCESS_REFUSED else self._streams.absence
                 if why is not None:
                     for job_id in looked:
                         self._wanted.pop(job_id, None)
@@ -145,7 +131,7 @@ class Lookout:
             await reader.close()
 
     def _on_closed(self, error: BaseException) -> None:
-        """Look for all of it anew. Offsets mean nothing where the stream was deleted: another one comes."""
+        """Search for all jobs again. If the stream was deleted, its offsets are void."""
         if isinstance(error, exceptions.ChannelClosedByClient):
             self._wanted = {job_id: (since, None) for job_id, (since, _) in self._wanted.items()}
         self._fresh.update(self._wanted)
@@ -174,7 +160,7 @@ class Lookout:
             self._on_ended(entry)
 
     def _rest(self) -> None:
-        """Follow the stream no more if nobody waits for a while."""
+        """Stop following the stream after a while if no job is awaited."""
         if not self._wanted and self._idle is None and self._live is not None:
             self._idle = asyncio.get_running_loop().call_later(_IDLE, self._stop)
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Account, Beginning
+from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
 
 #: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
 COLUMNS = (
@@ -39,49 +39,49 @@ _ENCODER = msgspec.msgpack.Encoder()
 DECODER = msgspec.msgpack.Decoder(Beside)
 
 
-def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> Account:
-    account = Account(job_id)
+def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHistory:
+    job = JobHistory(job_id)
     for name, value in zip(_ATTRIBUTES, values, strict=True):
-        setattr(account, name, value)
-    account.indexed_headers = None if seq is None else account.headers
-    if account.state == DELAYED:
-        account.state = READY
-    account.seq = seq
-    return account
+        setattr(job, name, value)
+    job.indexed_headers = None if seq is None else job.headers
+    if job.state == DELAYED:
+        job.state = READY
+    job.seq = seq
+    return job
 
 
-def to_columns(a: Account, now: int) -> tuple[str | int | bytes | None, ...]:
+def to_columns(a: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
     state = DELAYED if a.state == READY and a.due is not None and a.due > now else a.state
     return (state, *_all_but_state(a))
 
 
-def add_beside(account: Account, beside: Beside) -> None:
-    account.has_beside = True
-    account.replayed, account.dropped = beside.replayed, beside.dropped
-    account.retry, account.ends = beside.retry, list(beside.ends)
-    account.progress, account.log = beside.progress, beside.log
-    account.begun, account.had_begun = list(beside.begun), bool(beside.begun)
-    account.was_interrupted = beside.was_interrupted
+def add_beside(job: JobHistory, beside: Beside) -> None:
+    job.has_beside = True
+    job.replayed, job.dropped = beside.replayed, beside.dropped
+    job.retry, job.ends = beside.retry, list(beside.ends)
+    job.progress, job.log = beside.progress, beside.log
+    job.begun, job.had_begun = list(beside.begun), bool(beside.begun)
+    job.was_interrupted = beside.was_interrupted
 
 
-def to_beside(account: Account, *, is_gone: bool) -> bytes:
+def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
     columns = None
     if is_gone:
-        columns = to_columns(account, 2**62)
-        if account.state in {DONE, CANCELLED}:  # for good, so only its times are of use
-            account.body, account.result, account.error, account.death_error = b"", None, None, None
-            account.headers = None
-            columns = to_columns(account, 2**62)
+        columns = to_columns(job, 2**62)
+        if job.state in {DONE, CANCELLED}:  # for good, so only its times are of use
+            job.body, job.result, job.error, job.death_error = b"", None, None, None
+            job.headers = None
+            columns = to_columns(job, 2**62)
     return _ENCODER.encode(
         Beside(
-            account.replayed,
-            account.dropped,
-            account.retry,
-            account.ends,
-            account.progress,
-            account.log,
+            job.replayed,
+            job.dropped,
+            job.retry,
+            job.ends,
+            job.progress,
+            job.log,
             columns,
-            account.begun,
-            account.was_interrupted,
+            job.begun,
+            job.was_interrupted,
         )
     )

@@ -1,7 +1,4 @@
-"""Counts what an index reads of jobs' ends, for the statistics by the minute.
-
-A record that was sent twice counts twice.
-"""
+"""Counts outcomes per minute while the index is written. A record that was sent twice counts twice."""
 
 from __future__ import annotations
 
@@ -9,24 +6,18 @@ import sqlite3
 from collections.abc import Iterable
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.history import Account
+from dibs.brokers.rabbitmq.ledger.history import JobHistory
 from dibs.ledger import history
 from dibs.ledger.tally import KINDS, Tally
 
-#: What messages say of when they were handed over is rounded down to this many ms; the producer's record is not.
+#: A message's enqueue time is rounded down to this many ms. The producer's ledger entry is exact.
 _SECOND = 1000
 
 
-def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, Account]], now: int) -> None:
-    """Add these ends to the minutes in which they were recorded, as far as those are remembered.
-
-    Args:
-        connection: to the index, in a transaction.
-        ended: each with all that is known of its job.
-        now: in ms since 1970.
-    """
+def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistory]], now: int) -> None:
+    """Add outcomes to their minutes, within the index's open transaction. `now` is in ms since 1970."""
     tally = Tally()
-    for entry, account in ended:
+    for entry, job in ended:
         if entry.at < now - history.KEPT or entry.at > now + history.KEPT or entry.outcome not in KINDS:
             continue
         tally.add(
@@ -35,19 +26,19 @@ def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, Account]]
             entry.at,
             started=entry.started,
             ended=entry.ended,
-            since=_since(entry, account),
+            since=_since(entry, job),
         )
-    # How many jobs wait is not counted: those that run can't be told from them here, and what is read may be old.
+    # The backlog is not counted: the index cannot tell waiting jobs from running ones.
     if history.add(connection, tally):
         history.forget(connection, now)
 
 
-def _since(entry: Ended, account: Account) -> int | None:
-    """Return from when on a first run could have begun; None: it was none, or nobody knows to the ms."""
+def _since(entry: Ended, job: JobHistory) -> int | None:
+    """Return when a first run could have started, or None for a later run or an inexact time."""
     if entry.attempt > 1 or entry.crashes:
         return None
-    if account.due is not None:
-        return account.due
-    if account.replayed:
-        return account.replayed
-    return None if account.enqueued is None or account.enqueued % _SECOND == 0 else account.enqueued
+    if job.due is not None:
+        return job.due
+    if job.replayed:
+        return job.replayed
+    return None if job.enqueued is None or job.enqueued % _SECOND == 0 else job.enqueued

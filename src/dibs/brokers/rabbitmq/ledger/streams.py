@@ -1,7 +1,6 @@
-"""The ledger's streams in the server: what they are made with, and why there are none where there are none.
+"""Names and declares the ledger stream and the control stream.
 
-Two streams, each behind an exchange of its own name. Neither is bound to anything that carries jobs: a stream would
-satisfy `mandatory` for a job whose queue is gone.
+Neither is bound to an exchange for jobs: the stream would satisfy `mandatory` for a job whose queue is gone.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from collections.abc import AsyncIterator, Mapping
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.errors import LedgerUnavailable
@@ -53,15 +52,15 @@ class LedgerNames:
 
 
 class Streams:
-    """Those of one namespace. Shared by the connections of a process."""
+    """The streams of one namespace. Shared by the connections of a process."""
 
     def __init__(self, names: LedgerNames, keeping: Keeping, *, may_declare: bool) -> None:
         self.names = names
         self._keeping = keeping
         self.may_declare = may_declare
-        #: What the server said when it knew no streams at all. Whoever only reads does not find out.
+        #: The error that showed that the server has no streams. Only a writer detects this.
         self.absence: BaseException | None = None
-        #: What was said to be missing here.
+        #: The warnings that were already logged.
         self._told: set[str] = set()
         #: By process: a forked child must not inherit a held lock.
         self._turns: dict[int, threading.Lock] = {}
@@ -119,7 +118,7 @@ async def _declare(connection: Connection, name: str, arguments: Mapping[str, ob
     try:
         await channel.call(channel.raw.queue_declare, queue=name, durable=True, arguments=arguments)
     except exceptions.ChannelClosedByBroker as error:
-        if error.reply_code != faults.PRECONDITION_FAILED or "inequivalent" not in error.reply_text:
+        if error.reply_code != errors.PRECONDITION_FAILED or "inequivalent" not in error.reply_text:
             raise  # the server has no streams
         await _refuse_other_type(connection, name)
         _log.info("A stream exists with other limits, and is used as it is. difference=%s", error.reply_text)
@@ -142,8 +141,8 @@ async def _refuse_other_type(connection: Connection, name: str) -> None:
 
 
 def refusal(location: str, name: str, error: BaseException) -> LedgerUnavailable:
-    """Return what is told to who would read a ledger and may not."""
+    """Return the error for a ledger that cannot be read."""
     return LedgerUnavailable(
-        f"{location} does not let this user read the ledger {name}: {faults.text_of(error)}. Everything else works. "
+        f"{location} does not let this user read the ledger {name}: {errors.text_of(error)}. Everything else works. "
         f"Grant the right to read it; it takes RabbitMQ 3.9 or later with streams enabled."
     )

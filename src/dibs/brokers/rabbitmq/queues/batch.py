@@ -1,4 +1,4 @@
-"""What one caller hands over at once, and what is known of each message in it."""
+"""A batch of messages that one caller publishes together, with the state of each."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
@@ -18,139 +18,130 @@ from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import DEAD_SUFFIX
 
-#: One message to the ledger tells of so many jobs, or has about so many bytes of their bodies.
+#: The most jobs in one ledger record, and about the most bytes of their bodies.
 _RECORD_JOBS, _RECORD_BYTES = 100, 48 * 1024
 
 
-class Later(NamedTuple):
-    """A delayed letter's way."""
+class Delay(NamedTuple):
+    """The route of a delayed message."""
 
     names: Names
     #: Without the namespace.
     queue: str
     #: In ms since 1970.
     due: int
-    #: How long it was to wait when it was handed over, in delay steps.
+    #: The delay at the time of the enqueue, in steps.
     steps: int
     #: It waits in the delay queues for high priorities, on servers that have them.
     is_high: bool
 
 
-class Flight:
-    """Letters that are handed over together. Only the producer's I/O thread changes it."""
+class PublishBatch:
+    """Messages that are published together. Once submitted, only the producer's I/O thread changes it."""
 
     def __init__(
         self,
-        letters: list[Letter],
+        envelopes: list[Envelope],
         *,
         nonce: str,
         queues: frozenset[str],
-        later: Mapping[int, Later] = MappingProxyType({}),
+        later: Mapping[int, Delay] = MappingProxyType({}),
     ) -> None:
-        """Prepare for the handover.
+        """Create a batch.
 
         Args:
-            letters: what is handed over.
-            nonce: what `dibs-put` of each letter begins with; its index follows behind a dash.
-            queues: where they go, without the namespace; dead letters under their own name.
-            later: those of the letters that are delayed, by their index.
+            envelopes: the messages.
+            nonce: the prefix of each `dibs-put` header, which a dash and the index follow.
+            queues: the queues to declare, without the namespace.
+            later: the delayed messages, by index.
         """
-        self.letters = letters
+        self.envelopes = envelopes
         self.nonce = nonce
         self.queues = queues
         self._later = later
         #: How many delay levels are needed.
         self.levels = max((each.steps.bit_length() for each in later.values()), default=0)
-        self.on_over: Callable[[], object] = bool  # until it is submitted, nobody is to be told
-        self.states = bytearray(len(letters))
-        #: Letters that were sent and never answered for: they may be stored.
+        self.on_over: Callable[[], object] = bool  # replaced when it is submitted
+        self.states = bytearray(len(envelopes))
+        #: Messages that were sent and never answered. They may be stored.
         self.doubtful: set[int] = set()
-        #: What makes trying again useless.
+        #: An error that retrying cannot fix.
         self.error: DibsError | None = None
-        #: What stood in the way last.
+        #: The last temporary error.
         self.trouble: DibsError | None = None
         self.is_over = False
-        #: A task is at work to make its way free.
-        self.is_mended = False
+        #: A task is declaring its queues or waiting to retry.
+        self.is_recovering = False
         self.failures = 0
-        #: Letters of this round that are neither sent nor answered.
+        #: How many messages of this attempt are not answered yet.
         self.unanswered = 0
-        #: What goes to the ledger right behind the letter of this index, the first time that it is sent.
+        #: The ledger record to send with the first publish of the message at each index.
         self.records: dict[int, bytes] = {}
-        #: Some of that was sent.
+        #: Whether any of those records was sent.
         self.is_told = False
 
     @property
     def is_stored(self) -> bool:
-        """Whether each letter is stored for good."""
+        """Whether every message is confirmed."""
         return self.states.count(PublishState.STORED) == len(self.states)
 
-    def address(self, index: int, *, splits_levels: bool) -> Letter:
-        """Return a letter as it is to be published now: of its delay, waiting until now has taken its part."""
+    def address(self, index: int, *, splits_levels: bool) -> Envelope:
+        """Return a message, routed for the delay that remains now."""
         later = self._later.get(index)
         if later is not None:
-            # Not above what it was at first, should the clock be set back: the levels were declared for that.
+            # The clock may have been set back, and only the levels for the original delay are declared.
             steps = min(later.steps, steps_until(later.due))
             exchange, key = later.names.route(later.queue, steps, is_high=later.is_high and splits_levels)
-            self.letters[index] = msgspec.structs.replace(self.letters[index], exchange=exchange, routing_key=key)
-        return self.letters[index]
+            self.envelopes[index] = msgspec.structs.replace(self.envelopes[index], exchange=exchange, routing_key=key)
+        return self.envelopes[index]
 
     def use_normal_levels(self) -> bool:
-        """Route delayed letters of high priority like the others from now on. Return whether there were any."""
+        """Route delayed messages of high priority like the others from now on. Return whether there were any."""
         had_high = any(later.is_high for later in self._later.values())
         self._later = {index: later._replace(is_high=False) for index, later in self._later.items()}
         return had_high
 
     def unstored(self) -> list[int]:
-        """Return the indexes of the letters that are not known to be stored."""
+        """Return the indexes of the unconfirmed messages."""
         return [index for index, state in enumerate(self.states) if state != PublishState.STORED]
 
     def certainly_not_stored(self) -> list[str]:
-        """Return the ids of the letters that were not stored, and can't be any more once it is over."""
+        """Return the ids of the messages that the server cannot have stored."""
         in_doubt = {PublishState.SENT, PublishState.STORED}
         return [
-            letter.id
-            for index, (letter, state) in enumerate(zip(self.letters, self.states, strict=True))
+            envelope.id
+            for index, (envelope, state) in enumerate(zip(self.envelopes, self.states, strict=True))
             if state not in in_doubt and index not in self.doubtful
         ]
 
     def failure(self, location: str, timeout: float, unreachable: DibsError | None) -> DibsError:
-        """Return the error that tells the caller what is known now that waiting is over.
-
-        Args:
-            location: of the broker.
-            timeout: how long the caller waited.
-            unreachable: why there is no connection, if there is none.
-        """
+        """Return the error for a caller that waited `timeout` seconds. `unreachable` is the connection's error."""
         missing = self.unstored()
         why = self.error or unreachable or self.trouble
-        is_partly_stored = len(missing) < len(self.letters)
+        is_partly_stored = len(missing) < len(self.envelopes)
         if is_partly_stored or self.doubtful or PublishState.SENT in self.states:
             return HandoverUncertain(
-                f"{location} did not confirm {len(missing)} of {len(self.letters)} messages"
+                f"{location} did not confirm {len(missing)} of {len(self.envelopes)} messages"
                 f"{f': {why}' if why else f' within {timeout:g} s.'} They may or may not be stored; "
                 "hand them over again with the same ids.",
-                ids=[self.letters[index].id for index in missing],
+                ids=[self.envelopes[index].id for index in missing],
             )
         if why is None:
             return BrokerBusy(f"{location} took none of {len(missing)} messages within {timeout:g} s.")
         return why
 
 
-def flight_of(messages: Sequence[Message], names: Names, *, reply_to: str | None = None) -> Flight:
-    """Return messages addressed to their queues, through the delay levels where they are due later.
+def batch_of(messages: Sequence[Message], names: Names, *, reply_to: str | None = None) -> PublishBatch:
+    """Address messages to their queues, through the delay levels if they are due later.
 
-    Args:
-        messages: what is to be handed over.
-        names: of the namespace.
-        reply_to: the queue where this process waits for outcomes.
+    `reply_to` is the queue on which this process receives outcomes.
 
     Raises:
-        BadOption: a delay is longer than the levels reach.
+        BadOption: a delay is too long.
     """
     nonce = _new_nonce()
     addresses = {queue: names.route(queue, 0) for queue in {message.queue for message in messages}}
-    letters, later = [], {}
+    envelopes, later = [], {}
     for index, message in enumerate(messages):
         exchange, key = addresses[message.queue]
         if message.due is not None and (steps := steps_until(message.due)):
@@ -160,18 +151,16 @@ def flight_of(messages: Sequence[Message], names: Names, *, reply_to: str | None
                     f"delays of up to {LONGEST_DELAY / 86400:.0f}."
                 )
             # It is addressed when it is published.
-            later[index] = Later(names, message.queue, message.due, steps, message.priority >= HIGH_PRIORITY)
+            later[index] = Delay(names, message.queue, message.due, steps, message.priority >= HIGH_PRIORITY)
         header = wire.encode(message, f"{nonce}-{index}", reply_to=reply_to)
-        letters.append(Letter(exchange, key, header, message.body, message.id))
-    return Flight(letters, nonce=nonce, queues=frozenset(addresses), later=later)
+        envelopes.append(Envelope(exchange, key, header, message.body, message.id))
+    return PublishBatch(envelopes, nonce=nonce, queues=frozenset(addresses), later=later)
 
 
 def enqueued_by(messages: Sequence[Message], withdrawn: Container[str] = ()) -> dict[int, bytes]:
-    """Return what the ledger is told of these messages, each message to it by the index of the last one in it.
+    """Return the ledger records for these messages, each by the index of its last message.
 
-    Args:
-        messages: what is handed over.
-        withdrawn: ids of which the ledger was told that they were dropped: the same message may come again.
+    `withdrawn` has the ids that were recorded as dropped after a failed enqueue. They need a replay entry.
     """
     records: dict[int, bytes] = {}
     batch: list[Enqueued | Replayed] = []
@@ -189,12 +178,12 @@ def enqueued_by(messages: Sequence[Message], withdrawn: Container[str] = ()) -> 
     return records
 
 
-def burial_of(message: Message, burial: wire.Burial, names: Names) -> Flight:
+def dead_letter_batch(message: Message, death: wire.Death, names: Names) -> PublishBatch:
     """Return a message addressed to the dead letters of its queue."""
     nonce = _new_nonce()
-    header = wire.encode(message, f"{nonce}-0", burial)
-    letter = Letter(names.exchange, names.dead(message.queue), header, message.body, message.id)
-    return Flight([letter], nonce=nonce, queues=frozenset({message.queue + DEAD_SUFFIX}))
+    header = wire.encode(message, f"{nonce}-0", death)
+    envelope = Envelope(names.exchange, names.dead(message.queue), header, message.body, message.id)
+    return PublishBatch([envelope], nonce=nonce, queues=frozenset({message.queue + DEAD_SUFFIX}))
 
 
 def _new_nonce() -> str:

@@ -1,4 +1,4 @@
-"""What a RabbitMQ server can do, by its version."""
+"""The capabilities of a RabbitMQ server, by version."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ BODY_BYTES, _OLD_BODY_BYTES = 16 * 1024 * 1024, 128 * 1024 * 1024
 
 
 async def version_of(connection: Connection) -> str:
-    """Return the server's version, as it says."""
+    """Return the server's version."""
     return connection.version
 
 
 def of(version: str, *, has_ledger: bool) -> Capabilities:
-    """Return what a server of this version can do for a broker with or without a ledger."""
+    """Return the capabilities of this server version."""
     major, minor = (int(part) for part in re.findall(r"\d+", version + ".0.0")[:2])
     return Capabilities(
         server=f"RabbitMQ {version}",

@@ -1,4 +1,4 @@
-"""One owner's line to its queues: `Consumer` for RabbitMQ. Its I/O side is `intake.py`."""
+"""`Consumer` for RabbitMQ. Runs on the worker's thread; `receiver.py` is its I/O side."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
-from dibs.brokers.rabbitmq.queues.held import Hold, Record
-from dibs.brokers.rabbitmq.queues.receiver import Intake
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
-from dibs.brokers.rabbitmq.queues.wire import Burial
+from dibs.brokers.rabbitmq.queues.wire import Death
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
@@ -30,38 +30,34 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: How long closing waits for the server to take the deliveries back.
 _GIVE_BACK_TIMEOUT = 3.0
-#: Seconds between two looks whether outcomes may still be on their way, and how long they always may: where nothing
-#: stands in their way that is plenty.
+#: Seconds between checks for pending outcomes while closing, and the shortest wait for them.
 _LOOK, _LAST_MOMENT = 0.25, 1.0
 
 
 class RabbitConsumer:
     """See `Consumer`. Used by one thread of one process."""
 
-    def __init__(self, intake: Intake, *, names: Names, handover_timeout: float) -> None:
-        """Wait until the queues are there.
-
-        Args:
-            intake: the line.
-            names: of the namespace.
-            handover_timeout: seconds to wait for the server at the most.
+    def __init__(self, receiver: Receiver, *, names: Names, handover_timeout: float) -> None:
+        """Wait until the queues are ready.
 
         Raises:
-            BrokerUnavailable: nothing came from it for `handover_timeout`.
-            BrokerError: it is refused.
+            BrokerUnavailable: the server did not answer within `handover_timeout` seconds.
+            BrokerError: the server refused the login or all queues.
         """
-        self._intake = intake
+        self._receiver = receiver
         self._timeout = handover_timeout
-        self._has_ledger = intake.has_ledger
+        self._has_ledger = receiver.has_ledger
         self._reply_prefix = f"{names.reply}."
         self._pid = os.getpid()
-        self._worker = intake.worker
-        self._mailbox = intake.mailbox
+        self._worker = receiver.worker
+        self._mailbox = receiver.mailbox
         self.is_closed = False
-        if not intake.wait_established(handover_timeout) or self._mailbox.error is not None:
-            error = self._mailbox.error or intake.link.trouble
+        if not receiver.wait_established(handover_timeout) or self._mailbox.error is not None:
+            error = self._mailbox.error or receiver.link.trouble
             self.close()
-            raise error or BrokerUnavailable(f"{intake.link.location} gave no answer within {handover_timeout:g} s.")
+            raise error or BrokerUnavailable(
+                f"{receiver.link.location} gave no answer within {handover_timeout:g} s."
+            )
 
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do."""
@@ -74,16 +70,16 @@ class RabbitConsumer:
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, at once. See `Consumer.receive`."""
         self._check_process()
-        return self._intake.receive(limit)
+        return self._receiver.receive(limit)
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes. See `Consumer.settle`.
 
-        A retry or a dead letter is first published and confirmed, then its delivery is acknowledged; a crash in
-        between makes two of it, never none (P2). The outcome of what is lost is kept until it comes again.
+        A retry or dead letter is confirmed before its delivery is acknowledged, so a crash can duplicate it but not
+        lose it. The outcome of a lost delivery is kept until its redelivery.
         """
         self._check_process()
-        held: list[tuple[Hold, Message, Outcome]] = []
+        held: list[tuple[HeldMessage, Message, Outcome]] = []
         refused: list[Delivery] = []
         lost_runs: list[tuple[Delivery, Note]] = []
         removed = self._mailbox.remove([delivery.receipt for delivery, _ in outcomes])
@@ -101,11 +97,11 @@ class RabbitConsumer:
         if refused:
             raise ReceiptLost(refused)
 
-    def _settle(self, held: Sequence[tuple[Hold, Message, Outcome]]) -> None:
+    def _settle(self, held: Sequence[tuple[HeldMessage, Message, Outcome]]) -> None:
         now = now_ms()
-        done: list[Hold] = []
-        records: list[tuple[Hold, Record]] = []
-        released: list[tuple[Hold, Message]] = []
+        done: list[HeldMessage] = []
+        records: list[tuple[HeldMessage, Replacement]] = []
+        released: list[tuple[HeldMessage, Message]] = []
         for hold, message, outcome in held:
             if isinstance(outcome, Released):
                 released.append((hold, message))
@@ -121,56 +117,57 @@ class RabbitConsumer:
                     records.append((hold, self._record(message, outcome)))
                     if isinstance(outcome, Dead):
                         hold.follow_ups = [
-                            Record(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups
+                            Replacement(each, original=message, is_new_job=self._has_ledger)
+                            for each in outcome.follow_ups
                         ]
                 case _:
                     assert_never(outcome)
-        self._intake.settle(done, records, released)
+        self._receiver.settle(done, records, released)
 
     def _reply_to(self, message: Message) -> str | None:
-        """Return the queue where somebody waits for what becomes of a message, if there is one of dibs' own."""
+        """Return the message's reply queue if it belongs to dibs."""
         queue = message.properties.get("reply_to")
         return queue if isinstance(queue, str) and queue.startswith(self._reply_prefix) else None
 
     def lost(self) -> Sequence[Delivery]:
-        """Return what the owner has and the server has taken back. See `Consumer.lost`."""
+        """Return the worker's deliveries that the server has requeued. See `Consumer.lost`."""
         return self._mailbox.lost()
 
     def cancelled(self) -> Sequence[Delivery]:
-        """Return what the owner has and somebody has asked to be cancelled. See `Consumer.cancelled`."""
+        """Return the worker's deliveries that have a cancel request. See `Consumer.cancelled`."""
         return self._mailbox.cancelled()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Have the ledger show how far running jobs are. See `Consumer.note`."""
+        """Write the progress of running jobs to the ledger. See `Consumer.note`."""
         self._check_process()
         if self._has_ledger and notes:
             now = now_ms()
-            self._intake.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
+            self._receiver.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
 
     def show(self, snapshot: Snapshot) -> None:
-        """Have others see how this worker is, should they ask, and the ledger what has been running for long."""
-        self._intake.show(snapshot)
+        """Publish the worker's state. See `Consumer.show`."""
+        self._receiver.show(snapshot)
 
     def keep_open(self) -> Sequence[int]:
-        """Return nothing: the connection alone tells the server who lives."""
+        """Return no descriptors: the server detects a death by the connection."""
         return ()
 
     def close(self, patience: Callable[[], float] | None = None) -> None:
-        """Store the outcomes that are on their way, give back what is held, and let go. See `Consumer.close`."""
+        """Store pending outcomes, requeue the other deliveries, and disconnect. See `Consumer.close`."""
         if self.is_closed or os.getpid() != self._pid:
             return
         self.is_closed = True
-        intake = self._intake
-        if intake.link.trouble is None:
-            self._run(intake.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
+        receiver = self._receiver
+        if receiver.link.trouble is None:
+            self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
             self._finish(patience or (lambda: math.inf))
-            self._run(intake.give_back, _GIVE_BACK_TIMEOUT, "giving deliveries back")
-        intake.link.close()
+            self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "giving deliveries back")
+        receiver.link.close()
         self._mailbox.close()
 
     def _finish(self, patience: Callable[[], float]) -> None:
-        """Wait until the outcomes on their way are stored: in an alarm the server takes none until it is over."""
-        storing, began = self._intake.link.begin(self._intake.finish), time.monotonic()
+        """Wait until pending outcomes are stored. During an alarm the server accepts none."""
+        storing, began = self._receiver.link.begin(self._receiver.finish), time.monotonic()
         while not storing.done():
             waited = time.monotonic() - began
             left = min(self._timeout, max(_LAST_MOMENT, waited + patience())) - waited
@@ -180,22 +177,22 @@ class RabbitConsumer:
                 return
             concurrent.futures.wait([storing], min(left, _LOOK))
         with contextlib.suppress(BrokerError):  # see `_run`
-            self._intake.link.wait(storing, 0.0, "storing outcomes")
+            self._receiver.link.wait(storing, 0.0, "storing outcomes")
 
     def _run(self, work: Callable[[Connection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
         try:
-            self._intake.link.run(work, timeout, doing)
+            self._receiver.link.run(work, timeout, doing)
         except BrokerError:
-            pass  # then the end of the connection gives back what is held
+            pass  # closing the connection requeues the deliveries
 
-    def _record(self, message: Message, outcome: RetryIn | Dead) -> Record:
+    def _record(self, message: Message, outcome: RetryIn | Dead) -> Replacement:
         match outcome:
             case RetryIn(delay=delay, message=again):
                 due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 else None
-                return Record(msgspec.structs.replace(again, due=due), original=message)
+                return Replacement(msgspec.structs.replace(again, due=due), original=message)
             case Dead(reason=reason, error=error, crashes=crashes):
                 dead = message if crashes is None else msgspec.structs.replace(message, crashes=crashes)
-                return Record(dead, Burial(reason, error, now_ms(), self._worker), original=message)
+                return Replacement(dead, Death(reason, error, now_ms(), self._worker), original=message)
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:

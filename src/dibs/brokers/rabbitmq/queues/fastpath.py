@@ -1,8 +1,7 @@
-"""The properties of a job as most jobs are, written and read in one go: a quarter of the time that `fields` takes.
+"""Encodes and decodes the properties of a typical job in a quarter of the general codec's time.
 
-That is a first run in its usual form: JSON, no headers of the sender's, no options that travel as headers. Bytes are
-what `fields` would have written, and are read only where every one of them is what it would be; all else is not known
-here, and `wire.py` goes the long way.
+A typical job is JSON and has no headers or optional fields. The bytes are identical to the general codec's. For any
+other message these functions return None.
 """
 
 from __future__ import annotations
@@ -20,10 +19,10 @@ _CONTENT_TYPE = "application/json"
 _BEGIN = b"\xb8\xe8\x10application/json"
 _BEGIN_ANSWERED = b"\xba\xe8\x10application/json"
 _TABLE = len(_BEGIN)
-#: The one header that all have, with the type of its value, and the one that quorum queues add.
+#: The header that every job has, with its type, and the header that quorum queues add.
 _PUT = b"\x08dibs-putS"
 _RETURNS = b"\x10x-delivery-countl"
-#: The one that says to the ms what the timestamp says to the second: see `enqueued_header`.
+#: The enqueue time in ms. See `enqueued_header`.
 _ENQUEUED = b"\x0ddibs-enqueuedl"
 #: Precedes the other headers of a job with tags.
 _TAGS = b"\x09dibs-tagsF"
@@ -32,30 +31,30 @@ _END = b"\x04dibs"
 _SIZE = struct.Struct(">I")
 _LONG = struct.Struct(">q")
 _TIME = struct.Struct(">Q")
-#: The last second that has four digits of a year, and some.
+#: The last second of the year 9999.
 _MOST_SECONDS = 253_402_300_799
 _SHORT = 255
 
 
 class Plain(NamedTuple):
-    """What such properties say."""
+    """The properties of a typical job."""
 
     put: str
     priority: int
     id: str
     #: In seconds since 1970.
     timestamp: int
-    #: The same in ms; None: it does not say.
+    #: The same in ms, if present.
     enqueued: int | None
     task: str
     reply_to: str | None
-    #: How often it was given back; None: the server does not say.
+    #: The server's delivery count, if present.
     returns: int | None
     headers: dict[str, Any]
 
 
 def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
-    """Return the properties of a message in wire form; None: it is not of this form."""
+    """Encode a message's properties, or return None. The caller must check that no optional field is set."""
     if (
         message.headers
         or message.properties
@@ -91,11 +90,11 @@ def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
             )
         )
     except (UnicodeEncodeError, ValueError):
-        return None  # a text that is too long, or none
+        return None  # a text is too long or is not valid Unicode
 
 
 def decode(data: bytes) -> Plain | None:
-    """Return what properties say; None: they are not of this form."""
+    """Decode the properties of a typical job, or return None."""
     is_answered = data.startswith(_BEGIN_ANSWERED)
     if not (is_answered or data.startswith(_BEGIN)):
         return None
@@ -137,7 +136,7 @@ def decode(data: bytes) -> Plain | None:
 
 
 def enqueued_header(message: Message) -> int | None:
-    """Return when a message was handed over, in ms, if that may tell it from an earlier one of the same id."""
+    """Return the enqueue time in ms if it is needed to tell the job from an earlier one with the same id."""
     at = message.enqueued
     if at is None or at % 1000 == 0 or is_its_own(message.id, at):
         return None

@@ -1,7 +1,7 @@
-"""A message in this consumer's hands, and the channels by which it can have them.
+"""A consumer's unacknowledged messages and the channels that hold them. Used on the consumer's I/O thread.
 
-A delivery's tag dies with its channel, its hold need not: what comes again is held again, by another channel and
-under another tag. All of it on the consumer's I/O thread; a hold is also the receipt of its delivery.
+A delivery tag dies with its channel. A `HeldMessage` survives, and gets a new tag when the message is redelivered. It
+is also the delivery's receipt.
 """
 
 from __future__ import annotations
@@ -13,118 +13,111 @@ import msgspec
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.queues.batch import Flight, burial_of, enqueued_by, flight_of
+from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, dead_letter_batch, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.brokers.rabbitmq.queues.wire import Burial
+from dibs.brokers.rabbitmq.queues.wire import Death
 from dibs.model.message import Message
 
-#: What tells a message from all others: its queue, job id, attempt, crashes and `dibs-put`.
+#: Identifies a message: queue, job id, attempt, crashes and `dibs-put`.
 Key = tuple[str, str, int, int, str]
 
 
 def key_of(message: Message, put: str | None) -> Key | None:
-    """Return what tells a message when it comes again; None: it has no `dibs-put`, as it is a stranger's.
+    """Return the key that recognises a redelivery, or None for a message that dibs did not publish.
 
-    An id alone would take a retry, a replay, or a second job under the id of the caller's choice for the first.
+    The id alone would also match a retry, a replay, or another job with the same caller-chosen id.
     """
     return None if put is None else (message.queue, message.id, message.attempt, message.crashes, put)
 
 
-class Record(msgspec.Struct, frozen=True):
-    """What is to be published before a delivery is let go of."""
+class Replacement(msgspec.Struct, frozen=True):
+    """A message that must be confirmed before a delivery is acknowledged: a retry, a dead letter or a copy."""
 
     message: Message
-    #: Given where it goes among the dead.
-    burial: Burial | None = None
-    #: What was received, where that is another message than the one to be published.
+    #: Set for a dead letter.
+    death: Death | None = None
+    #: The received message, if it differs.
     original: Message | None = None
     #: If it cannot be published, the delivery is requeued instead.
     is_optional: bool = False
     #: The ledger records it as a new job.
     is_new_job: bool = False
 
-    def flight(self, names: Names) -> Flight:
-        """Return it ready to be handed over."""
-        if self.burial is None:
-            flight = flight_of([self.message], names)
+    def batch(self, names: Names) -> PublishBatch:
+        """Return the batch that publishes it."""
+        if self.death is None:
+            batch = batch_of([self.message], names)
             if self.is_new_job:
-                flight.records = enqueued_by([self.message])
-            return flight
-        return burial_of(self.message, self.burial, names)
+                batch.records = enqueued_by([self.message])
+            return batch
+        return dead_letter_batch(self.message, self.death, names)
 
 
-class Hold:
-    """One message in hand. Without a lane it is lost, at present or for ever, or let go of."""
+class HeldMessage:
+    """One unacknowledged message. It has no session while it is lost and after it is settled."""
 
     __slots__ = (
         "carried",
         "entry",
         "follow_ups",
+        "generation",
         "is_over",
         "key",
-        "lane",
         "own_returns",
-        "record",
+        "replacement",
         "reply_to",
         "returns",
-        "subscription",
+        "session",
         "tag",
     )
 
-    def __init__(self, key: Key | None, subscription: int = 0) -> None:
+    def __init__(self, key: Key | None, generation: int = 0) -> None:
         self.key = key
-        self.lane: Lane | None = None
+        self.session: Session | None = None
         self.tag = 0
-        #: Which subscription it came by.
-        self.subscription = subscription
-        #: How often it came back before, as the server counts, and how many of these are this consumer's own doing.
+        #: The generation of the subscription that delivered it.
+        self.generation = generation
+        #: The server's delivery count, and how much of it this consumer caused.
         self.returns: int | None = 0
         self.own_returns = 0
         #: The returns that a copy carries, because the server counts a copy from 0.
         self.carried = 0
         #: Its outcome is known.
         self.is_over = False
-        #: What is to be stored before it is let go of.
-        self.record: Record | None = None
-        #: What the ledger is to be told before it is let go of, and the queue where somebody waits for it.
+        #: Must be confirmed before the acknowledgement.
+        self.replacement: Replacement | None = None
+        #: The ledger entry to write before the acknowledgement, and the reply queue to notify.
         self.entry: Ended | None = None
         self.reply_to: str | None = None
         #: The jobs of `on_dead`. They are published after the ledger's entry, so that they find the job dead.
-        self.follow_ups: Sequence[Record] = ()
+        self.follow_ups: Sequence[Replacement] = ()
 
 
-class Lane:
-    """One channel, and what is held by it."""
+class Session:
+    """One channel and its unacknowledged messages."""
 
     def __init__(self, channel: Channel, *, memory: int, is_lease: bool = False) -> None:
-        """Begin with nothing.
-
-        Args:
-            channel: an open one.
-            memory: how many acknowledged messages to remember.
-            is_lease: what comes by it comes from lease queues.
-        """
+        """Remember the last `memory` acknowledged messages. `is_lease` marks a channel that consumes lease queues."""
         self.channel = channel
         self.is_lease = is_lease
-        #: More is on its way, so it stays though nothing is held by it.
+        #: Messages are expected, so the channel stays open even if it is empty.
         self.is_filling = False
         #: By tag, in order.
-        self.open: dict[int, Hold] = {}
-        #: What was acknowledged last. There is no answer to an acknowledgement, so when the channel is lost these may
-        #: come again.
+        self.open: dict[int, HeldMessage] = {}
+        #: Acknowledgements are not confirmed, so these messages may be redelivered if the channel is lost.
         self.acknowledged: deque[Key] = deque(maxlen=memory)
-        #: The last tag that was there at certain times.
+        #: Times, each with the newest tag at that time.
         self._marks: deque[tuple[float, int]] = deque()
         self._last = self._aged = 0
 
-    def take(self, hold: Hold, tag: int) -> None:
-        """Have a message by this lane from now on."""
-        hold.lane, hold.tag = self, tag
+    def take(self, hold: HeldMessage, tag: int) -> None:
+        """Hold a message on this channel."""
+        hold.session, hold.tag = self, tag
         self.open[tag] = hold
         self._last = tag
 
-    def acknowledge(self, holds: Sequence[Hold]) -> None:
-        """Let go of messages for good. On a lost channel they stay, and come again."""
+    def acknowledge(self, holds: Sequence[HeldMessage]) -> None:
+        """Acknowledge messages. If the channel is lost, they stay and will be redelivered."""
         if not self.channel.is_open:
             return
         waiting = {hold.tag for hold in holds}
@@ -136,29 +129,29 @@ class Lane:
         self.channel.acknowledge(span, [hold.tag for hold in holds if hold.tag > span])
         for hold in holds:
             del self.open[hold.tag]
-            hold.lane = None
+            hold.session = None
             if hold.key is not None:
                 self.acknowledged.append(hold.key)
 
-    def give_back(self, holds: Sequence[Hold]) -> None:
-        """Let go of messages that the server is to hand out again."""
+    def requeue(self, holds: Sequence[HeldMessage]) -> None:
+        """Requeue messages."""
         if not self.channel.is_open:
             return
         for hold in holds:
             del self.open[hold.tag]
-            hold.lane = None
-        self.channel.give_back([hold.tag for hold in holds])
+            hold.session = None
+        self.channel.requeue([hold.tag for hold in holds])
 
-    def replace(self, hold: Hold) -> None:
-        """Acknowledge a message that is about to be held by another lane, as a copy."""
+    def replace(self, hold: HeldMessage) -> None:
+        """Acknowledge a message whose copy another session now holds."""
         del self.open[hold.tag]
         if self.channel.is_open:
             self.channel.raw.basic_ack(hold.tag)
         if hold.key is not None:
             self.acknowledged.append(hold.key)
 
-    def aged(self, now: float, age: float) -> list[Hold]:
-        """Return what has been held for `age` seconds, as exactly as this is called often."""
+    def aged(self, now: float, age: float) -> list[HeldMessage]:
+        """Return the messages held for at least `age` seconds. The precision is the interval between calls."""
         self._marks.append((now, self._last))
         while self._marks and self._marks[0][0] <= now - age:
             self._aged = self._marks.popleft()[1]

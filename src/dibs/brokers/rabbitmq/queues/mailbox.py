@@ -11,8 +11,8 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
-from dibs.brokers.rabbitmq.ledger.control import Orders
-from dibs.brokers.rabbitmq.queues.held import Hold
+from dibs.brokers.rabbitmq.ledger.control import ControlState
+from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.errors import DibsError
 from dibs.model.message import Delivery
 
@@ -20,8 +20,8 @@ from dibs.model.message import Delivery
 class Mailbox:
     """Owns the shared state and its lock. `read_end` is readable when the worker must call `take`."""
 
-    def __init__(self, orders: Orders | None) -> None:
-        self._orders = orders
+    def __init__(self, control: ControlState | None) -> None:
+        self._control = control
         self._lock = threading.Lock()
         self.read_end, self._write_end = os.pipe()
         os.set_blocking(self.read_end, False)
@@ -30,9 +30,9 @@ class Mailbox:
         #: Deliveries that the worker has not taken, with their time of arrival.
         self._arrived: deque[tuple[float, Delivery]] = deque()
         #: Deliveries that the worker has taken and not settled. The other two are subsets.
-        self._taken: dict[Hold, Delivery] = {}
-        self._lost: dict[Hold, Delivery] = {}
-        self._cancelled: dict[Hold, Delivery] = {}
+        self._taken: dict[HeldMessage, Delivery] = {}
+        self._lost: dict[HeldMessage, Delivery] = {}
+        self._cancelled: dict[HeldMessage, Delivery] = {}
         #: How many more deliveries the worker wanted in its last `take`.
         self._room = 0
         self._error: DibsError | None = None
@@ -58,7 +58,7 @@ class Mailbox:
             self._room = limit - len(deliveries)
         return deliveries
 
-    def remove(self, holds: Sequence[Hold]) -> list[tuple[bool, bool]]:
+    def remove(self, holds: Sequence[HeldMessage]) -> list[tuple[bool, bool]]:
         """Remove settled deliveries. Return for each whether its outcome is accepted, and whether it was lost."""
         found = []
         with self._lock:
@@ -70,7 +70,7 @@ class Mailbox:
                 found.append((is_taken and not (is_lost and hold.key is None), is_lost))
         return found
 
-    def taken(self) -> dict[Hold, Delivery]:
+    def taken(self) -> dict[HeldMessage, Delivery]:
         """Return the deliveries that the worker has taken and not settled."""
         with self._lock:
             return dict(self._taken)
@@ -85,13 +85,13 @@ class Mailbox:
         with self._lock:
             return tuple(self._cancelled.values())
 
-    def mark_lost(self, holds: Iterable[Hold]) -> None:
+    def mark_lost(self, holds: Iterable[HeldMessage]) -> None:
         """Tell the worker that the channel of these deliveries has closed."""
         with self._lock:
             self._lost |= {hold: self._taken[hold] for hold in holds if hold in self._taken}
             self._wake()
 
-    def mark_redelivered(self, hold: Hold) -> None:
+    def mark_redelivered(self, hold: HeldMessage) -> None:
         """Tell the worker that a lost delivery is held again."""
         with self._lock:
             self._lost.pop(hold, None)
@@ -165,7 +165,7 @@ class Mailbox:
             self._is_readable = True
             os.write(self._write_end, b"n")
 
-    def _find_cancelled(self, deliveries: Iterable[Delivery]) -> dict[Hold, Delivery]:
-        if self._orders is None or not self._orders.cancels:
+    def _find_cancelled(self, deliveries: Iterable[Delivery]) -> dict[HeldMessage, Delivery]:
+        if self._control is None or not self._control.cancels:
             return {}
-        return {delivery.receipt: delivery for delivery in deliveries if self._orders.means(delivery.message)}
+        return {delivery.receipt: delivery for delivery in deliveries if self._control.means(delivery.message)}

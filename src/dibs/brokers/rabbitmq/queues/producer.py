@@ -1,7 +1,7 @@
-"""Hands messages over: pipelined, each one confirmed, returned or refused by the server, and mended where it can be.
+"""Enqueues messages: publishes them pipelined, and retries until they are confirmed or the caller times out.
 
-Declaring and trying again what came back, waiting and trying again what was refused, sending again what a lost
-connection left open: all of it goes on on the I/O thread, until the caller gives up waiting.
+A returned message is retried after its queue is declared, a refused one after a pause, and an unconfirmed one on the
+next connection.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from collections.abc import Callable, Sequence
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.background import Chores
-from dibs.brokers.rabbitmq.amqp.channel import Letter
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
+from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
-from dibs.brokers.rabbitmq.ledger.notifications import Answer, Answers
+from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.batch import Flight
+from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.inbox import Inbox
 from dibs.brokers.rabbitmq.queues.topology import Topology, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
@@ -37,43 +37,42 @@ from dibs.process.closing import close_at_exit
 
 #: How many messages, and how many bytes of bodies, may be on their way unconfirmed.
 _WINDOW, _WINDOW_BYTES = 2000, 16 * 1024 * 1024
-#: How many messages of a flight are published before it is the next one's turn.
+#: How many messages of a batch are published before the next batch gets a turn.
 _TURN = 100
 #: The pause before a failed batch is published again.
 _BACKOFF = Backoff(first=0.05, limit=2.0)
 #: The age from which a channel is replaced after a refusal, which may be the channel's fault.
 _STALE = Backoff(first=1.0, factor=10.0, limit=30.0, jitter=False)
-#: Seconds that all wait for the last answers on such a channel.
+#: Seconds to wait for the last answers on a channel that is being replaced.
 _LAST_ANSWERS = 10.0
-#: How long the I/O thread may take to say what became of a flight that the caller gives up.
+#: Seconds to wait for the I/O thread to recall a batch that timed out.
 _RECALL_TIMEOUT = 1.0
-#: How long who closes, or asks the ledger, waits for it to have what was written to it.
+#: Seconds to wait for pending ledger records before closing or reading the ledger.
 _JOURNAL_TIMEOUT = 2.0
 
 
 class Producer:
-    """The publishing side of a broker: one link, one channel in confirm mode, shared by all threads."""
+    """The publishing side of a broker: one link and one confirm channel, shared by all threads."""
 
     def __init__(self, address: Address, topology: Topology, streams: Streams) -> None:
         self.topology = topology
         self._streams = streams
-        #: What is said to those who wait for outcomes, and what goes to the ledger.
-        self._answers = Answers(topology.names.reply)
+        self._answers = Notifier(topology.names.reply)
         self.journal = Journal(streams, self._answers)
-        #: Flights that are not over, by their nonce.
-        self._flights: dict[str, Flight] = {}
-        self._ready: deque[tuple[Flight, deque[int]]] = deque()
+        #: Unfinished batches by nonce.
+        self._batches: dict[str, PublishBatch] = {}
+        self._ready: deque[tuple[PublishBatch, deque[int]]] = deque()
         #: Its tokens are a batch and an index into it.
-        self._publisher: Publisher[tuple[Flight, int]] | None = None
+        self._publisher: Publisher[tuple[PublishBatch, int]] | None = None
         #: Whether to replace the channel once all its messages are answered, and when it was opened.
         self._is_stale, self._opened = False, 0.0
         #: How many channels in a row were closed with answers missing.
         self._abandoned = 0
-        #: Why the server takes nothing now; None: it does.
+        #: Set while the server blocks publishers.
         self._alarm: BrokerBusy | None = None
         self._window_bytes = 0
         self._splits_levels = False
-        self._chores = Chores()
+        self._background = BackgroundTasks()
         #: The largest body that the server takes, once it has said so.
         self.body_bytes: int | None = None
         self.link = Link(
@@ -82,41 +81,37 @@ class Producer:
         self._inbox = Inbox(self.link.waker(self._take_in))
         close_at_exit(self)  # before the link's own, which would not wait for the ledger
 
-    def hand_over(self, flight: Flight, timeout: float) -> None:
-        """Publish a flight, and wait until all of it is stored.
-
-        Raises:
-            BrokerError: what the contract of `Broker.send` says.
-        """
+    def publish(self, batch: PublishBatch, timeout: float) -> None:
+        """Publish a batch and wait until all of it is stored. Raises as `Broker.send` does."""
         self.link.check_thread()
         landed = threading.Lock()  # an Event takes three locks, and wakes its thread to wait for one of them
         landed.acquire()
         has_landed = False
         try:
-            self._inbox.put(flight, landed.release)
+            self._inbox.put(batch, landed.release)
             has_landed = self.link.block(landed.acquire, timeout)
         finally:
             if not has_landed:  # the time is up, or something like Ctrl-C has ended the wait
-                self.link.post(self._time_out, flight, recalled := threading.Event())
+                self.link.post(self._time_out, batch, recalled := threading.Event())
                 self.link.block(recalled.wait, _RECALL_TIMEOUT)
-        if not flight.is_stored:
-            raise flight.failure(self.link.location, timeout, self.link.trouble or self._alarm)
+        if not batch.is_stored:
+            raise batch.failure(self.link.location, timeout, self.link.trouble or self._alarm)
 
-    def submit(self, flight: Flight, on_over: Callable[[], object]) -> None:
+    def submit(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
         """Start publishing a batch. The I/O thread calls `on_over` when it is stored or has failed for good."""
-        self.link.post(self._submit, flight, on_over)
+        self.link.post(self._submit, batch, on_over)
 
-    def recall(self, flight: Flight) -> None:
+    def recall(self, batch: PublishBatch) -> None:
         """Stop publishing a batch. Messages that were already sent may still be stored."""
         with contextlib.suppress(DibsError):  # a closed producer publishes nothing anyway
-            self.link.post(self._recall, flight)
+            self.link.post(self._recall, batch)
 
-    def recall_unsent(self, flight: Flight, on_recalled: Callable[[], None]) -> None:
+    def recall_unsent(self, batch: PublishBatch, on_recalled: Callable[[], None]) -> None:
         """Recall a batch and call `on_recalled`, unless the batch has ended or waits for a confirm."""
 
         def recall() -> None:
-            if not flight.is_over and PublishState.SENT not in flight.states:
-                self._recall(flight)
+            if not batch.is_over and PublishState.SENT not in batch.states:
+                self._recall(batch)
                 on_recalled()
 
         self.link.post(recall)
@@ -129,16 +124,16 @@ class Producer:
         """Write a record to the ledger, without waiting."""
         self.link.post(self.journal.write, record)
 
-    def notify(self, answer: Answer) -> None:
+    def notify(self, answer: Notification) -> None:
         """Send a message to a reply queue, without waiting."""
         self.link.post(self._answers.send, [answer])
 
     def order(self, wanted: Sequence[Entry], timeout: float, doing: str) -> None:
-        """Store entries for all workers to heed, trying again while connections are lost: they do no harm twice.
+        """Store entries in the control stream. They are idempotent, so lost connections are retried.
 
         Raises:
-            BrokerUnavailable, BrokerBusy: not within `timeout` seconds; they may be stored.
-            LedgerUnavailable: there is no stream for them.
+            BrokerUnavailable, BrokerBusy: no confirm within `timeout` seconds. They may be stored.
+            LedgerUnavailable: the stream does not exist.
         """
         deadline = time.monotonic() + timeout
         work = functools.partial(control.order, streams=self._streams, wanted=wanted)
@@ -153,8 +148,8 @@ class Producer:
             else:
                 return
 
-    def tell_ledger(self) -> None:
-        """Have the ledger know what was handed over until now, if it takes it within some moments."""
+    def flush_ledger(self) -> None:
+        """Wait briefly until the ledger has the records written so far."""
         if self.link.is_alive and self.link.trouble is None and self._alarm is None:
             is_told = threading.Event()
             with contextlib.suppress(DibsError):  # closed before
@@ -162,47 +157,47 @@ class Producer:
                 self.link.block(is_told.wait, _JOURNAL_TIMEOUT)
 
     def close(self) -> None:
-        """Close the connection, when the ledger has what it is to have. Who still waits for a confirm is told."""
-        self.tell_ledger()
+        """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
+        self.flush_ledger()
         self.link.close()
         closed = BrokerUnavailable(f"The connection to {self.link.location} was closed meanwhile.")
         self._inbox.refuse(closed)
-        for flight in tuple(self._flights.values()):  # the I/O thread has ended
-            flight.error = closed
-            self._finish(flight)
+        for batch in tuple(self._batches.values()):  # the I/O thread has ended
+            batch.error = closed
+            self._finish(batch)
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     def _take_in(self) -> None:
-        """Begin to hand over all that other threads have for us by now, in one write."""
-        for flight, on_over in self._inbox.take():
-            self._accept(flight, on_over)
+        """Publish all batches in the inbox, in one write."""
+        for batch, on_over in self._inbox.take():
+            self._accept(batch, on_over)
         self._pump()
 
-    def _submit(self, flight: Flight, on_over: Callable[[], object]) -> None:
-        self._accept(flight, on_over)
+    def _submit(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
+        self._accept(batch, on_over)
         self._pump()
 
-    def _accept(self, flight: Flight, on_over: Callable[[], object]) -> None:
-        flight.on_over = on_over
-        largest = max(len(letter.body) for letter in flight.letters)
-        if self.body_bytes is not None and largest > self.body_bytes:  # it would cost all others their channel
+    def _accept(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
+        batch.on_over = on_over
+        largest = max(len(envelope.body) for envelope in batch.envelopes)
+        if self.body_bytes is not None and largest > self.body_bytes:  # it would close the shared channel
             text = f"{self.link.location} takes at most {self.body_bytes} bytes; a message has {largest}."
-            self._fail(flight, MessageTooLarge(text))
+            self._fail(batch, MessageTooLarge(text))
             return
-        self._flights[flight.nonce] = flight
+        self._batches[batch.nonce] = batch
         self.link.ask()
-        self._advance(flight)
+        self._advance(batch)
 
-    def _recall(self, flight: Flight) -> None:
-        self._flights.pop(flight.nonce, None)
-        flight.is_over = True
-        if flight.unanswered and self._publisher is not None:  # a queue without a leader may never answer
-            for token in self._publisher.abandon(lambda token: token[0] is flight):
+    def _recall(self, batch: PublishBatch) -> None:
+        self._batches.pop(batch.nonce, None)
+        batch.is_over = True
+        if batch.unanswered and self._publisher is not None:  # a queue without a leader may never answer
+            for token in self._publisher.abandon(lambda token: token[0] is batch):
                 self._answer(token, PublishState.SENT)
 
     def on_open(self, connection: Connection) -> None:
-        """Open the confirm channel of a new connection, and send what waits."""
+        """Open the confirm channel of a new connection, and send the waiting batches."""
         self.topology.forget()
         self._splits_levels = splits_levels(connection)
         self.body_bytes = self._alarm = None
@@ -210,12 +205,12 @@ class Producer:
         connection.watch_alarms(self._block, self._unblock)
         self._answers.on_open(connection)
         self.journal.on_open(connection)
-        self._chores.begin(self._open_channel(connection, 0))
+        self._background.begin(self._open_channel(connection, 0))
 
     def on_refused(self, error: AccessRefused) -> None:
-        """Fail all that waits: no patience mends a wrong password."""
-        for flight in tuple(self._flights.values()):
-            self._fail(flight, error)
+        """Fail all batches. Retrying does not fix a refused login."""
+        for batch in tuple(self._batches.values()):
+            self._fail(batch, error)
 
     async def _open_channel(self, connection: Connection, pause: float) -> None:
         await asyncio.sleep(pause)
@@ -223,25 +218,25 @@ class Producer:
             publisher = await Publisher.open(connection, self._answer, self._pump)
         except exceptions.AMQPError:
             if connection.is_open:  # else the next one opens its own
-                self._chores.begin(self._open_channel(connection, _BACKOFF.limit))
+                self._background.begin(self._open_channel(connection, _BACKOFF.limit))
             return
         self._publisher, self._is_stale, self._opened = publisher, False, asyncio.get_running_loop().time()
         publisher.channel.watch(self._on_channel_closed)
-        for flight in tuple(self._flights.values()):
-            if not flight.is_mended:
-                self._advance(flight)
+        for batch in tuple(self._batches.values()):
+            if not batch.is_recovering:
+                self._advance(batch)
         self._pump()
 
-    def _advance(self, flight: Flight) -> None:
-        """Have what of a flight is not stored sent by the next `_pump`; declare first what it needs."""
-        if self._publisher is None or flight.is_over:
+    def _advance(self, batch: PublishBatch) -> None:
+        """Queue a batch's unconfirmed messages for `_pump`, or declare its queues first."""
+        if self._publisher is None or batch.is_over:
             return  # `_open_channel` comes back to it
-        if not self.topology.has(flight.queues, flight.levels):
-            self._begin_to_mend(flight, 0.0)
+        if not self.topology.has(batch.queues, batch.levels):
+            self._start_recovery(batch, 0.0)
             return
-        todo = deque(flight.unstored())
-        flight.unanswered = len(todo)
-        self._ready.append((flight, todo))
+        todo = deque(batch.unstored())
+        batch.unanswered = len(todo)
+        self._ready.append((batch, todo))
 
     def _pump(self) -> None:
         """Publish as much as the window has room for."""
@@ -254,144 +249,144 @@ class Producer:
                 publisher.channel.raw.close()  # `_on_channel_closed` opens the next one
             return
         room = _WINDOW - publisher.pending_count
-        letters: list[tuple[Letter, tuple[Flight, int]]] = []
+        envelopes: list[tuple[Envelope, tuple[PublishBatch, int]]] = []
         records: list[bytes] = []
-        while ready and len(letters) < room and self._window_bytes < _WINDOW_BYTES:
-            flight, todo = ready[0]
-            if flight.is_over or not todo:
+        while ready and len(envelopes) < room and self._window_bytes < _WINDOW_BYTES:
+            batch, todo = ready[0]
+            if batch.is_over or not todo:
                 ready.popleft()
             elif self._alarm is not None:
                 break
             else:
                 index = todo.popleft()
-                letter = flight.address(index, splits_levels=self._splits_levels)
-                flight.states[index] = PublishState.SENT
-                self._window_bytes += len(letter.body)
-                letters.append((letter, (flight, index)))
-                if flight.records and (record := flight.records.pop(index, None)) is not None:
-                    flight.is_told = True
+                envelope = batch.address(index, splits_levels=self._splits_levels)
+                batch.states[index] = PublishState.SENT
+                self._window_bytes += len(envelope.body)
+                envelopes.append((envelope, (batch, index)))
+                if batch.records and (record := batch.records.pop(index, None)) is not None:
+                    batch.is_told = True
                     records.append(record)
-                if len(letters) % _TURN == 0:
-                    ready.rotate(-1)  # so that a large flight lets small ones pass
-        if letters:
-            publisher.publish(letters, self.journal.announce(records) if records else b"")
+                if len(envelopes) % _TURN == 0:
+                    ready.rotate(-1)  # so that a large batch lets small ones pass
+        if envelopes:
+            publisher.publish(envelopes, self.journal.announce(records) if records else b"")
 
-    def _answer(self, token: tuple[Flight, int], state: PublishState) -> None:
-        flight, index = token
-        self._window_bytes -= len(flight.letters[index].body)
-        flight.states[index] = state
-        flight.unanswered -= 1
-        if not flight.unanswered:
-            self._land(flight)
+    def _answer(self, token: tuple[PublishBatch, int], state: PublishState) -> None:
+        batch, index = token
+        self._window_bytes -= len(batch.envelopes[index].body)
+        batch.states[index] = state
+        batch.unanswered -= 1
+        if not batch.unanswered:
+            self._end_attempt(batch)
 
-    def _land(self, flight: Flight) -> None:
-        """End a round in which each letter was answered for."""
-        if flight.is_over:
+    def _end_attempt(self, batch: PublishBatch) -> None:
+        """Finish or retry a batch whose messages are all answered."""
+        if batch.is_over:
             return
-        if flight.is_stored:
-            self._finish(flight)
+        if batch.is_stored:
+            self._finish(batch)
             return
-        if PublishState.RETURNED in flight.states:
-            text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(flight.queues))}."
-            flight.trouble = BrokerError(text)
+        if PublishState.RETURNED in batch.states:
+            text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(batch.queues))}."
+            batch.trouble = BrokerError(text)
             # Delay levels that an older version of dibs declared have no queues for high priorities.
-            if not self.topology.may_declare and not flight.use_normal_levels():
-                self._fail(flight, BrokerError(f"{text} This user may not make it (declare=False)."))
+            if not self.topology.may_declare and not batch.use_normal_levels():
+                self._fail(batch, BrokerError(f"{text} This user may not make it (declare=False)."))
                 return
-            self.topology.forget(flight.queues)
+            self.topology.forget(batch.queues)
             if self.topology.may_declare:
                 # A channel that missed a quorum queue's deletion gets no confirms from a new queue of that name.
                 self._replace_channel()
         else:
-            flight.trouble = BrokerBusy(
+            batch.trouble = BrokerBusy(
                 f"{self.link.location} refused messages for now: a queue is full or has no leader."
             )
             # RabbitMQ 3.10 asks the node that led a quorum queue when the channel first published to it, dead or not.
             if asyncio.get_running_loop().time() - self._opened > _STALE.delay_after(self._abandoned + 1):
                 self._replace_channel()
-        self._begin_to_mend(flight, _next_pause(flight))
+        self._start_recovery(batch, _next_pause(batch))
 
     def _replace_channel(self) -> None:
         if not self._is_stale:
             self._is_stale = True
             asyncio.get_running_loop().call_later(_LAST_ANSWERS, self._give_up, self._publisher)
 
-    def _give_up(self, publisher: Publisher[tuple[Flight, int]] | None) -> None:
+    def _give_up(self, publisher: Publisher[tuple[PublishBatch, int]] | None) -> None:
         """Replace a stale channel without its last answers: a queue without a leader gives none, and others wait."""
         if publisher is not None and publisher is self._publisher and publisher.channel.is_open:
-            self._abandoned += 1  # what is sent again may be there twice
+            self._abandoned += 1  # each replacement can duplicate messages, so the next one waits longer
             publisher.channel.raw.close()
 
-    def _begin_to_mend(self, flight: Flight, pause: float) -> None:
-        flight.is_mended = True  # so that a new channel leaves it to the task
-        self._chores.begin(self._mend(flight, pause))
+    def _start_recovery(self, batch: PublishBatch, pause: float) -> None:
+        batch.is_recovering = True  # so that a new channel leaves it to the task
+        self._background.begin(self._recover(batch, pause))
 
-    async def _mend(self, flight: Flight, pause: float) -> None:
-        """Wait, declare what a flight needs, and send it."""
+    async def _recover(self, batch: PublishBatch, pause: float) -> None:
+        """Wait, declare a batch's queues, and publish it."""
         try:
             await asyncio.sleep(pause)
             publisher = self._publisher
-            if publisher is not None and not flight.is_over:
-                await self.topology.ensure(publisher.channel.connection, flight.queues, flight.levels)
+            if publisher is not None and not batch.is_over:
+                await self.topology.ensure(publisher.channel.connection, batch.queues, batch.levels)
         except (exceptions.AMQPError, DibsError) as error:
-            doing = f"declaring {', '.join(sorted(flight.queues))}"
-            trouble = error if isinstance(error, DibsError) else faults.from_channel(error, self.link.location, doing)
+            doing = f"declaring {', '.join(sorted(batch.queues))}"
+            trouble = error if isinstance(error, DibsError) else errors.from_channel(error, self.link.location, doing)
             if not isinstance(trouble, BrokerUnavailable):
-                self._fail(flight, trouble)
+                self._fail(batch, trouble)
                 return
-            flight.trouble = trouble
-            await asyncio.sleep(_next_pause(flight))
+            batch.trouble = trouble
+            await asyncio.sleep(_next_pause(batch))
         finally:
-            flight.is_mended = False
-        self._advance(flight)
+            batch.is_recovering = False
+        self._advance(batch)
         self._pump()
 
     def _on_channel_closed(self, reason: BaseException) -> None:
-        """Take back what is unanswered, and open the next channel if the connection lives."""
+        """Mark the unanswered messages for a retry, and open another channel if the connection is alive."""
         publisher, self._publisher = self._publisher, None
         if publisher is None:
             return
-        text, code = faults.text_of(reason), faults.code_of(reason)
-        limit = faults.size_limit_of(reason)
+        text, code = errors.text_of(reason), errors.code_of(reason)
+        limit = errors.size_limit_of(reason)
         if limit is not None:
             self.body_bytes = limit
-        hit: set[Flight] = set()
-        for flight, index in publisher.abandon():
-            letter = flight.letters[index]
-            is_refused = code in {faults.ACCESS_REFUSED, faults.NOT_FOUND} and f"'{letter.exchange}'" in text
-            if is_refused or (limit is not None and len(letter.body) > limit):
-                hit.add(flight)  # not stored, and in no doubt: the server refused this very publish
+        hit: set[PublishBatch] = set()
+        for batch, index in publisher.abandon():
+            envelope = batch.envelopes[index]
+            is_refused = code in {errors.ACCESS_REFUSED, errors.NOT_FOUND} and f"'{envelope.exchange}'" in text
+            if is_refused or (limit is not None and len(envelope.body) > limit):
+                hit.add(batch)  # not stored, and in no doubt: the server refused this very publish
             else:
-                flight.doubtful.add(index)
-            flight.states[index] = PublishState.WAITING
+                batch.doubtful.add(index)
+            batch.states[index] = PublishState.WAITING
         self._ready.clear()
         self._window_bytes = 0
-        for flight in hit:
-            self._on_hit(flight, code, reason)
+        for batch in hit:
+            self._on_hit(batch, code, reason)
         if publisher.channel.connection.is_open:
             if code:  # else it was closed by us
                 self.topology.forget()
-            self._chores.begin(self._open_channel(publisher.channel.connection, _BACKOFF.first if code else 0.0))
+            self._background.begin(self._open_channel(publisher.channel.connection, _BACKOFF.first if code else 0.0))
 
-    def _on_hit(self, flight: Flight, code: int, reason: BaseException) -> None:
-        if code == faults.PRECONDITION_FAILED:
-            self._fail(flight, MessageTooLarge(f"{self.link.location}: {faults.text_of(reason)}."))
-        elif code == faults.ACCESS_REFUSED or not self.topology.may_declare:
-            self._fail(flight, faults.from_channel(reason, self.link.location, "publishing"))
+    def _on_hit(self, batch: PublishBatch, code: int, reason: BaseException) -> None:
+        if code == errors.PRECONDITION_FAILED:
+            self._fail(batch, MessageTooLarge(f"{self.link.location}: {errors.text_of(reason)}."))
+        elif code == errors.ACCESS_REFUSED or not self.topology.may_declare:
+            self._fail(batch, errors.from_channel(reason, self.link.location, "publishing"))
 
-    def _fail(self, flight: Flight, error: DibsError) -> None:
-        flight.error = error
-        self._withdraw(flight)
-        self._finish(flight)
+    def _fail(self, batch: PublishBatch, error: DibsError) -> None:
+        batch.error = error
+        self._withdraw(batch)
+        self._finish(batch)
 
-    def _withdraw(self, flight: Flight) -> None:
-        """Tell the ledger of what it was told is waiting, and is not: its record went out along with it."""
-        if flight.is_told and (ids := flight.certainly_not_stored()):
-            self.journal.withdraw(ids, min(flight.queues))
+    def _withdraw(self, batch: PublishBatch) -> None:
+        """Retract the ledger entries of jobs that were not stored."""
+        if batch.is_told and (ids := batch.certainly_not_stored()):
+            self.journal.withdraw(ids, min(batch.queues))
 
-    def _finish(self, flight: Flight) -> None:
-        flight.on_over()  # first: somebody waits for it
-        self._recall(flight)
+    def _finish(self, batch: PublishBatch) -> None:
+        batch.on_over()  # first, because the caller is waiting
+        self._recall(batch)
 
     def _block(self, reason: str) -> None:
         self._alarm = BrokerBusy(
@@ -404,13 +399,13 @@ class Producer:
         self.journal.unblock()
         self._pump()
 
-    def _time_out(self, flight: Flight, recalled: threading.Event) -> None:
-        self._take_in()  # who was interrupted may not have told of it, and others count on that
-        self._withdraw(flight)
-        self._recall(flight)
+    def _time_out(self, batch: PublishBatch, recalled: threading.Event) -> None:
+        self._take_in()  # an interrupted caller may not have woken this thread, and others rely on it
+        self._withdraw(batch)
+        self._recall(batch)
         recalled.set()
 
 
-def _next_pause(flight: Flight) -> float:
-    flight.failures += 1
-    return _BACKOFF.delay_after(flight.failures)
+def _next_pause(batch: PublishBatch) -> float:
+    batch.failures += 1
+    return _BACKOFF.delay_after(batch.failures)

@@ -1,7 +1,6 @@
-"""The receiving side on its I/O thread: how much to ask of each queue, and what has arrived.
+"""The I/O side of a consumer: sets each queue's prefetch, receives deliveries, and applies pauses.
 
-What becomes of it in the owner's hands is for `holds.py`. The owner's thread (`consumer.py`) shares with it what
-stands behind the bell's lock.
+Deliveries reach the worker's thread through `mailbox.py`. Their outcomes go to `settlement.py`.
 """
 
 from __future__ import annotations
@@ -14,26 +13,26 @@ import socket
 import threading
 from collections.abc import Callable, Sequence
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.background import Chores
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.deliveries import Arrival
+from dibs.brokers.rabbitmq.amqp.deliveries import RawDelivery
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.ledger.control import Orders
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.longruns import Beginnings
-from dibs.brokers.rabbitmq.ledger.presence import Roll
+from dibs.brokers.rabbitmq.ledger.longruns import LongRuns
+from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.fairness import HOARD_LIMIT, Turns
-from dibs.brokers.rabbitmq.queues.held import Hold, Lane, Record, key_of
+from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT, RoundRobin
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, Session, key_of
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.requeues import add_earlier
-from dibs.brokers.rabbitmq.queues.settlement import Holds
-from dibs.brokers.rabbitmq.queues.subscription import Feed, serve_apart
+from dibs.brokers.rabbitmq.queues.settlement import Settlement
+from dibs.brokers.rabbitmq.queues.subscription import Subscription, serve_apart
 from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import Snapshot
@@ -48,8 +47,8 @@ _TRIALS = 16
 _SPARE_CHANNELS = 8
 
 
-class Intake:
-    """What one consumer has on its line. Owner of its link."""
+class Receiver:
+    """Owns one consumer's link and subscriptions."""
 
     def __init__(
         self,
@@ -60,38 +59,33 @@ class Intake:
         producer: Callable[[], Producer],
         streams: Streams | None,
     ) -> None:
-        """Connect, in the background.
-
-        Args:
-            address: of the server.
-            topology: of this connection.
-            queues: what is consumed.
-            limit: the most that the owner holds.
-            producer: what is to be stored goes by it.
-            streams: of the ledger; None: there is to be none.
+        """Connect in the background. The worker holds at most `limit` deliveries. Without `streams`, no ledger is
+        used.
         """
         self.queues = tuple(queues)
         self.limit = min(limit, MAX_PREFETCH)
-        self._location = address.masked  # the link's thread runs before the link is ours
+        self._location = address.masked  # the I/O thread starts before `link` is assigned
         self._topology = topology
         self._producer = producer
-        self._chores = Chores()
-        self._feeds = {queue: Feed(queue, topology, self) for queue in queues}
-        #: Feeds that have neither opened a channel nor failed yet.
-        self._starting = set(self._feeds.values())
-        self._turns = Turns(lambda: self.mailbox.unfilled_room(self.limit), lambda feed: feed.widen(self.capacity))
+        self._background = BackgroundTasks()
+        self._subscriptions = {queue: Subscription(queue, topology, self) for queue in queues}
+        #: Subscriptions that have neither opened a channel nor failed yet.
+        self._starting = set(self._subscriptions.values())
+        self._turns = RoundRobin(
+            lambda: self.mailbox.unfilled_room(self.limit), lambda subscription: subscription.widen(self.capacity)
+        )
         self.trials = asyncio.Semaphore(_TRIALS)
         self._extra_connections: list[asyncio.Task[None]] = []
         self._is_stopped = False
-        self._hoard_timer: asyncio.TimerHandle | None = None
+        self._pickup_timer: asyncio.TimerHandle | None = None
         self.has_ledger = streams is not None
         self.worker = f"{socket.gethostname()}:{os.getpid()}"
-        self.orders = None if streams is None else Orders(streams, self._on_orders)
-        self.mailbox: Mailbox = Mailbox(self.orders)
-        self.holds = Holds(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
-        self._renewal = Renewal(topology, self.holds, producer, address.masked)
-        self.roll = None if streams is None else Roll(streams, lambda answer: producer().notify(answer))
-        self._beginnings = Beginnings(self.worker, lambda: self.mailbox.taken().values(), self.write)
+        self.control = None if streams is None else ControlState(streams, self._apply_control)
+        self.mailbox: Mailbox = Mailbox(self.control)
+        self.settlement = Settlement(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
+        self._renewal = Renewal(topology, self.settlement, producer, address.masked)
+        self.roll = None if streams is None else Presence(streams, lambda answer: producer().notify(answer))
+        self._long_runs = LongRuns(self.worker, lambda: self.mailbox.taken().values(), self.write)
         #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
         self.capacity: int = 0
         self._is_established = threading.Event()
@@ -101,9 +95,9 @@ class Intake:
         """Wait until every queue is ready or has failed. Progress in the control stream extends the timeout."""
         place = 0
         while not self._is_established.wait(timeout):
-            if self.orders is None or self.orders.place == place:
+            if self.control is None or self.control.place == place:
                 return False
-            place = self.orders.place
+            place = self.control.place
         return True
 
     def receive(self, limit: int) -> list[Delivery]:
@@ -121,10 +115,13 @@ class Intake:
         return deliveries
 
     def settle(
-        self, done: Sequence[Hold], records: Sequence[tuple[Hold, Record]], released: Sequence[tuple[Hold, Message]]
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[tuple[HeldMessage, Message]],
     ) -> None:
-        """Pass outcomes to the I/O thread. See `Holds.settle`."""
-        self.link.post(self.holds.settle, done, records, released)
+        """Pass outcomes to the I/O thread. See `Settlement.settle`."""
+        self.link.post(self.settlement.settle, done, records, released)
         if released:  # the worker must report its new room: the subscriptions may have ended
             self.mailbox.wake()
 
@@ -132,18 +129,18 @@ class Intake:
         """Use this snapshot to answer roll calls and to record long runs."""
         if self.roll is not None:
             self.roll.show(snapshot)
-            self.link.post(self._beginnings.see, snapshot)
+            self.link.post(self._long_runs.see, snapshot)
 
     def write(self, noted: Sequence[Entry]) -> None:
         """Write entries to the ledger, without waiting."""
         self._producer().write_entries(noted)
 
-    # What follows runs on the I/O thread.
+    # The methods below run on the I/O thread.
 
     def on_open(self, connection: Connection) -> None:
-        """Take up the line on a new connection."""
+        """Start consuming on a new connection."""
         self._topology.forget()
-        self._chores.begin(self._establish(connection))
+        self._background.begin(self._establish(connection))
 
     def on_lost(self, _: BaseException) -> None:
         """End the extra connections too. Each channel reports its own loss."""
@@ -151,177 +148,181 @@ class Intake:
             self._extra_connections.pop().cancel()
 
     def want(self, room: int) -> None:
-        """Subscribe for as many more deliveries as the owner has room for and none are on their way."""
-        # What is over makes room for another one as soon as the ledger has it; what is to be published again first
-        # may take as long as an alarm does.
+        """Raise the prefetch so that the worker's free room can be filled."""
+        # A finished job frees its prefetch slot soon. A job that must be republished can keep it through an alarm.
         held = sum(
-            hold.subscription == feed.subscription and (hold.record is not None or not hold.is_over)
-            for feed in self._feeds.values()
-            if feed.lane is not None
-            for hold in feed.lane.open.values()
+            hold.generation == subscription.generation and (hold.replacement is not None or not hold.is_over)
+            for subscription in self._subscriptions.values()
+            if subscription.session is not None
+            for hold in subscription.session.open.values()
         )
         self._widen(min(room + held, self.limit))
         self._turns.wake()
 
     def on_filled(self) -> None:
-        """Note that deliveries filled all the owner's room at once. While that goes on, `want` is never called."""
+        """Note that deliveries filled all the worker's room at once. While that goes on, `want` is never called."""
         self._widen(1)
         self._turns.overtake()
 
     async def stop(self, _: Connection) -> None:
-        """Receive nothing more, and begin to store what is to be published again before it is let go of."""
+        """Cancel the subscriptions and start requeueing the unsettled deliveries."""
         self._is_stopped = True
         unsubscribed = asyncio.Semaphore(0)
-        for feed in self._feeds.values():
-            feed.is_paused = True
-            feed.unsubscribe()
-            feed.after_cancel(unsubscribed.release)
+        for subscription in self._subscriptions.values():
+            subscription.is_paused = True
+            subscription.unsubscribe()
+            subscription.after_cancel(unsubscribed.release)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_STOP_TIMEOUT):
-                for _queue in self._feeds:
+                for _queue in self._subscriptions:
                     await unsubscribed.acquire()
         await self._renewal.stop()
-        self.holds.give_back((delivery.receipt, delivery.message) for delivery in self.mailbox.clear())
+        self.settlement.requeue((delivery.receipt, delivery.message) for delivery in self.mailbox.clear())
 
     async def finish(self, _: Connection) -> None:
         """Wait until the outcomes that are on their way are stored."""
-        await self.holds.records.finish()
-        await self.holds.outcomes.finish()
-        await self.holds.records.finish()  # the follow-ups of dead letters
+        await self.settlement.republisher.finish()
+        await self.settlement.outcomes.finish()
+        await self.settlement.republisher.finish()  # the follow-ups of dead letters
 
-    async def give_back(self, _: Connection) -> None:
-        """Give back all that the server waits for, what could not be recorded with it."""
-        for feed in self._feeds.values():
-            feed.close()
-        await self.holds.close()
+    async def requeue(self, _: Connection) -> None:
+        """Requeue all unacknowledged messages, including those whose outcome could not be stored."""
+        for subscription in self._subscriptions.values():
+            subscription.close()
+        await self.settlement.close()
         await self._renewal.close()
 
-    def on_ready(self, feed: Feed) -> None:
+    def on_ready(self, subscription: Subscription) -> None:
         """Subscribe for the running jobs that were lost: they are at the front of their queue."""
-        lost = sum(delivery.message.queue == feed.queue for delivery in self.mailbox.lost())
+        lost = sum(delivery.message.queue == subscription.queue for delivery in self.mailbox.lost())
         self.capacity = 0
         self.mailbox.wake()
-        feed.widen(min(lost, self.limit))
-        self.on_health(feed)
+        subscription.widen(min(lost, self.limit))
+        self.on_health(subscription)
 
-    def on_health(self, feed: Feed) -> None:
-        """Report an error to the owner only if no queue is left and waiting will not help."""
-        self._starting.discard(feed)
+    def on_health(self, subscription: Subscription) -> None:
+        """Report an error to the worker only if no queue is left and waiting will not help."""
+        self._starting.discard(subscription)
         if not self._starting:
-            self._tell(self._refusal(feed) if all(map(self._refusal, self._feeds.values())) else None)
+            self._tell(self._refusal(subscription) if all(map(self._refusal, self._subscriptions.values())) else None)
 
-    def on_arrivals(self, feed: Feed, lane: Lane, batch: Sequence[Arrival]) -> None:
-        """Pass a batch of deliveries to the owner, and wake it once."""
+    def on_arrivals(self, subscription: Subscription, session: Session, batch: Sequence[RawDelivery]) -> None:
+        """Pass a batch of deliveries to the worker, and wake it once."""
         arrived: list[Delivery] = []
-        for queue, subscription, tag, is_redelivered, properties, body in batch:
+        for queue, generation, tag, is_redelivered, properties, body in batch:
             received = wire.decode(properties, body, queue, redelivered=is_redelivered)
             message, returns = received.message, received.returns
             key = key_of(message, received.marks.put)
-            if received.is_again and self.holds.recognise(key, lane, tag, subscription, returns):
+            if received.is_again and self.settlement.recognise(key, session, tag, generation, returns):
                 continue
-            hold = Hold(key, subscription)
-            lane.take(hold, tag)
+            hold = HeldMessage(key, generation)
+            session.take(hold, tag)
             if received.is_again or message.returns:
-                message, returns = add_earlier(hold, message, self.holds.returns.arrive(hold, returns))
+                message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
             arrived.append(Delivery(message=message, receipt=hold, returns=returns))
-        if feed.is_paused or lane is not feed.lane:
+        if subscription.is_paused or session is not subscription.session:
             unwanted = [(delivery.receipt, delivery.message) for delivery in arrived]
-            feed.after_cancel(functools.partial(self.holds.give_back, unwanted))
+            subscription.after_cancel(functools.partial(self.settlement.requeue, unwanted))
         elif arrived:
             self.mailbox.put(arrived)
-            if self._hoard_timer is None:
-                self._hoard_timer = asyncio.get_running_loop().call_later(HOARD_LIMIT, self._check_hoard)
+            if self._pickup_timer is None:
+                self._pickup_timer = asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup)
 
-    def on_closed(self, lane: Lane, reason: Exception) -> bool:
-        """Forget the deliveries of a closed channel that the owner has not taken. See `Subscriber.on_closed`."""
-        untaken = self.mailbox.withdraw(lambda delivery: delivery.receipt.lane is lane)
-        self.holds.lose(lane, {delivery.receipt for delivery in untaken})
+    def on_closed(self, session: Session, reason: Exception) -> bool:
+        """Forget the deliveries of a closed channel that the worker has not taken. See `Subscriber.on_closed`."""
+        untaken = self.mailbox.withdraw(lambda delivery: delivery.receipt.session is session)
+        self.settlement.lose(session, {delivery.receipt for delivery in untaken})
         return self._renewal.learn(reason, is_lease=False)
 
     def _widen(self, capacity: int) -> None:
         if capacity > self.capacity:
             self.capacity = capacity
-            for feed in self._feeds.values():
-                if feed not in self._turns.waiting:
-                    feed.widen(capacity)
+            for subscription in self._subscriptions.values():
+                if subscription not in self._turns.waiting:
+                    subscription.widen(capacity)
 
     def _tell(self, error: DibsError | None) -> None:
         self.mailbox.set_error(error)
         self._is_established.set()
 
     async def _establish(self, connection: Connection) -> None:
-        """Read the pauses and start the feeds; the owner then says how much room it has."""
-        if self.orders is not None:
-            await self.orders.follow(connection)
-            self._on_orders()
+        """Read the pauses and start the subscriptions; the worker then says how much room it has."""
+        if self.control is not None:
+            await self.control.follow(connection)
+            self._apply_control()
         if not connection.is_open:
             return
-        self.holds.returns.counts_requeues = counts_requeues(connection)
+        self.settlement.returns.counts_requeues = counts_requeues(connection)
         self._renewal.begin(connection)
-        feeds = list(self._feeds.values())
+        subscriptions = list(self._subscriptions.values())
         share = max(1, (connection.params.channel_max - _SPARE_CHANNELS) // 2)  # a declare may need two channels
-        for feed in feeds[:share]:
-            feed.start(connection)
+        for subscription in subscriptions[:share]:
+            subscription.start(connection)
         self._extra_connections = [
-            asyncio.create_task(serve_apart(connection, feeds[first : first + share]))
-            for first in range(share, len(feeds), share)
+            asyncio.create_task(serve_apart(connection, subscriptions[first : first + share]))
+            for first in range(share, len(subscriptions), share)
         ]
-        if not feeds:
+        if not subscriptions:
             self._tell(None)
         if self.roll is not None:
             await self.roll.join(connection)
 
-    def _refusal(self, feed: Feed) -> DibsError | None:
-        """Return the feed's error, unless it ends by itself, like a dead node or another client's exclusive use."""
-        error = feed.error
-        if error is None or faults.code_of(error) == faults.LOCKED or "in exclusive use" in faults.text_of(error):
+    def _refusal(self, subscription: Subscription) -> DibsError | None:
+        """Return the subscription's error unless it is temporary, like a dead node or an exclusive consumer."""
+        error = subscription.error
+        if error is None or errors.code_of(error) == errors.LOCKED or "in exclusive use" in errors.text_of(error):
             return None
         if not isinstance(error, DibsError):
-            error = faults.from_channel(error, self._location, f"consuming from {feed.queue}")
+            error = errors.from_channel(error, self._location, f"consuming from {subscription.queue}")
         return None if isinstance(error, BrokerUnavailable) else error
 
-    def _check_hoard(self) -> None:
-        """Give back what the owner has left lying: it has no room, and another worker may be idle.
+    def _check_pickup(self) -> None:
+        """Requeue deliveries that the worker has not taken in time, because another worker may be idle.
 
-        The subscriptions end with it, else the same messages would come straight back.
+        The subscriptions are cancelled first. Otherwise the same messages would come straight back.
         """
-        self._hoard_timer = None
-        rest, overdue = self.mailbox.check_overdue(HOARD_LIMIT)
+        self._pickup_timer = None
+        rest, overdue = self.mailbox.check_overdue(PICKUP_TIMEOUT)
         if rest:
-            self._hoard_timer = asyncio.get_running_loop().call_later(rest, self._check_hoard)
+            self._pickup_timer = asyncio.get_running_loop().call_later(rest, self._check_pickup)
         if not overdue:
             return
         self.capacity = 0
-        unserved = [self._feeds[delivery.message.queue] for delivery in overdue]
+        unserved = [self._subscriptions[delivery.message.queue] for delivery in overdue]
         # A queue whose job is running would deliver its next one out of turn.
-        served = [feed for feed in self._feeds.values() if feed.lane is not None and feed.lane.open]
-        for feed in dict.fromkeys(unserved + served):
-            self._turns.add(feed)
-            feed.unsubscribe()
-            feed.after_cancel(functools.partial(self._requeue_surplus, feed))
+        served = [
+            subscription
+            for subscription in self._subscriptions.values()
+            if subscription.session is not None and subscription.session.open
+        ]
+        for subscription in dict.fromkeys(unserved + served):
+            self._turns.add(subscription)
+            subscription.unsubscribe()
+            subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
 
-    def _requeue_surplus(self, feed: Feed) -> None:
-        """Requeue the deliveries of cancelled subscriptions that the owner has not taken."""
+    def _requeue_surplus(self, subscription: Subscription) -> None:
+        """Requeue the deliveries of cancelled subscriptions that the worker has not taken."""
         surplus = self.mailbox.withdraw(
             lambda delivery: (
-                delivery.message.queue == feed.queue and delivery.receipt.subscription != feed.subscription
+                delivery.message.queue == subscription.queue
+                and delivery.receipt.generation != subscription.generation
             )
         )
-        self.holds.give_back((delivery.receipt, delivery.message) for delivery in surplus)
+        self.settlement.requeue((delivery.receipt, delivery.message) for delivery in surplus)
         self.mailbox.wake()  # the worker may have room by now
 
-    def _on_orders(self) -> None:
-        """Heed what others ask for: jobs that are to be cancelled, queues that are paused or resumed."""
-        if self.orders is None or self._is_stopped:
+    def _apply_control(self) -> None:
+        """Apply cancel, pause and resume requests."""
+        if self.control is None or self._is_stopped:
             return
         self.mailbox.mark_cancelled()
-        paused = self.orders.paused
-        for queue, feed in self._feeds.items():
-            if feed.is_paused == (queue in paused):
+        paused = self.control.paused
+        for queue, subscription in self._subscriptions.items():
+            if subscription.is_paused == (queue in paused):
                 continue
-            feed.is_paused = queue in paused
-            if feed.is_paused:
-                feed.unsubscribe()
-                feed.after_cancel(functools.partial(self._requeue_surplus, feed))
+            subscription.is_paused = queue in paused
+            if subscription.is_paused:
+                subscription.unsubscribe()
+                subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
             else:
-                feed.widen(max(1, self.capacity))
+                subscription.widen(max(1, self.capacity))

@@ -1,10 +1,8 @@
-"""Keeps long jobs from the server's consumer_timeout: what is held for long is held anew, as a copy.
+"""Protects long jobs from the server's consumer timeout by replacing their deliveries with copies.
 
-RabbitMQ before 3.12 takes away what was not acknowledged for that long (30 minutes, unless set otherwise), and
-later ones do for queues that lack dibs' arguments. The copy goes to a queue that this consumer alone reads, its
-original is acknowledged when the copy is in hand, and the delivery stays what it was. Should this worker die, the
-copy's time there is over at once and it goes back to the queue it came from. That time is short, so copies are not
-fetched when all are stored, which takes a slow line long: each is pushed here as soon as it is.
+The timeout (30 minutes by default) applies before RabbitMQ 3.12, and later to queues without dibs' arguments. The
+copy goes to a lease queue that only this consumer reads. The original is acknowledged when the copy has arrived. If
+the worker dies, the copy expires and is dead-lettered back to its work queue.
 
 Renewal also bounds the server's disk use: before 4.3, a quorum queue keeps its whole log from the oldest
 unacknowledged message on.
@@ -23,52 +21,53 @@ from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.background import come_back
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Letter
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.batch import Flight
-from dibs.brokers.rabbitmq.queues.held import Hold, Lane, key_of
+from dibs.brokers.rabbitmq.queues.batch import PublishBatch
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Session, key_of
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.requeues import copy_of
-from dibs.brokers.rabbitmq.queues.settlement import Holds
+from dibs.brokers.rabbitmq.queues.settlement import Settlement
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology
 from dibs.model.message import Message
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: Seconds after which a hold is renewed: two thirds of the timeout that servers have unless told otherwise.
+#: Seconds between renewals: two thirds of the server's default timeout.
 _INTERVAL = 20 * 60.0
-#: The part of a timeout that we were told after which a hold is renewed.
+#: The renewal interval as a fraction of a timeout that the server has reported.
 _FRACTION = 0.5
-#: The part of the interval after which we look again.
+#: The time between checks as a fraction of the interval.
 _LOOK = 0.05
 #: Seconds that the copies may take to be stored and to come here.
 _COPY_TIMEOUT = 60.0
-#: Milliseconds that a copy may lie in a lease queue. Afterwards it goes back, also when its worker has died. It may
-#: be short as the server pushes copies here at once: what is on its way here lies there no more.
+#: Milliseconds after which an undelivered copy returns to its work queue. The server pushes copies at once, so this
+#: can be short even on a slow network.
 _TTL = 5_000
-#: Milliseconds without use after which the server deletes a lease queue: a week. What is in a worker's hands does
-#: not count as use, so it must be far longer than a renewal; and what can't go back at once, as its queue is full or
-#: has no leader, must not go with it.
+#: Milliseconds after which the server deletes an unused lease queue: a week. Held messages do not count as use, and
+#: copies may have to wait for a work queue that is full or has no leader.
 _EXPIRES = 7 * 86_400_000
 
 
 class Renewal:
-    """Of what one consumer holds. On its I/O thread."""
+    """Renews one consumer's deliveries. Runs on its I/O thread."""
 
-    def __init__(self, topology: Topology, holds: Holds, producer: Callable[[], Producer], location: str) -> None:
+    def __init__(
+        self, topology: Topology, settlement: Settlement, producer: Callable[[], Producer], location: str
+    ) -> None:
         self.interval = _INTERVAL
         self._topology = topology
-        self._holds = holds
+        self._settlement = settlement
         self._producer = producer
         self._location = location
         self._name = os.urandom(6).hex()
         self._connection: Connection | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._round: asyncio.Task[None] | None = None
-        #: Whether all that is held is in danger, and what is held by a lease.
+        #: Whether all deliveries need renewal, and whether lease copies do.
         self._is_needed = self._is_needed_again = False
         self._is_refused = False
         #: Lease queues that were made, and those of them that a copy may still be in.
@@ -78,7 +77,7 @@ class Renewal:
         self._astray: set[str] = set()
 
     def begin(self, connection: Connection) -> None:
-        """Look after what is held by this connection."""
+        """Watch the deliveries of this connection."""
         if self._connection is None and _is_old(connection):
             _log.info(
                 "This RabbitMQ takes jobs away that run longer than its consumer_timeout, so they are renewed every "
@@ -96,7 +95,7 @@ class Renewal:
 
     def learn(self, reason: Exception, *, is_lease: bool) -> bool:
         """Tell whether a channel was closed by the timeout; then renew in time from now on."""
-        found = re.search(r"Timeout value used: (\d+) ms", faults.text_of(reason))
+        found = re.search(r"Timeout value used: (\d+) ms", errors.text_of(reason))
         if found is None:
             return False
         self.interval = min(self.interval, int(found[1]) / 1000 * _FRACTION)
@@ -106,19 +105,19 @@ class Renewal:
         return True
 
     async def stop(self) -> None:
-        """Renew nothing more. What has begun comes to its end, else originals and copies would both go back."""
+        """Stop renewing. A running round finishes, or both originals and copies would be requeued."""
         self._is_refused = True
         if self._round is not None:
             await asyncio.wait([self._round])
 
     async def close(self) -> None:
-        """Delete the lease queues that are empty. What was held by a lease has been let go of, and may be in them."""
+        """Delete the lease queues that cannot contain a requeued copy."""
         if self._timer is not None:
             self._timer.cancel()
         if self._round is not None:
             self._round.cancel()
-        for lane in self._holds.lanes:
-            self._leave(lane)
+        for session in self._settlement.sessions:
+            self._leave(session)
         if self._connection is None or not self._connection.is_open or not self._made - self._astray:
             return
         channel = await Channel.open(self._connection)
@@ -132,22 +131,24 @@ class Renewal:
         self._timer = asyncio.get_running_loop().call_later(self.interval * _LOOK, self._look)
 
     def _look(self) -> None:
-        """Begin to renew what has been held for long."""
+        """Start renewing the deliveries that are due."""
         now = time.monotonic()
-        aged = [hold for lane in self._holds.lanes for hold in lane.aged(now, self.interval)]
-        due = [(hold, message) for hold, message in self._holds.unsettled(aged) if self._is_in_danger(hold, message)]
+        aged = [hold for session in self._settlement.sessions for hold in session.aged(now, self.interval)]
+        due = [
+            (hold, message) for hold, message in self._settlement.unsettled(aged) if self._is_in_danger(hold, message)
+        ]
         if due and not self._is_refused and (self._round is None or self._round.done()):
             self._round = asyncio.get_running_loop().create_task(self._renew(due))
         self._look_again()
 
-    def _is_in_danger(self, hold: Hold, message: Message) -> bool:
-        if hold.lane is not None and hold.lane.is_lease:
+    def _is_in_danger(self, hold: HeldMessage, message: Message) -> bool:
+        if hold.session is not None and hold.session.is_lease:
             return self._is_needed_again
-        # What is not ours to declare may have any arguments.
+        # A queue that dibs did not declare may have any arguments.
         return self._is_needed or not self._topology.may_declare or message.queue in self._topology.foreign
 
-    async def _renew(self, due: Sequence[tuple[Hold, Message]]) -> None:
-        """Hold each of these anew, as a copy, all by one fresh channel: they are due together the next time too."""
+    async def _renew(self, due: Sequence[tuple[HeldMessage, Message]]) -> None:
+        """Replace these deliveries with copies on one new channel."""
         connection = self._connection
         if connection is None or not connection.is_open:
             return
@@ -163,31 +164,31 @@ class Renewal:
                 self._way_back = self._topology.names.exchange
             return
         except exceptions.AMQPError:
-            return  # the connection is lost, and what it held with it
+            return  # the connection and its deliveries are lost
         if not channel.is_open:
             return  # the same, seen too late
-        lane = self._holds.open_lane(channel, is_lease=True)
-        channel.watch(functools.partial(self._on_lane_closed, lane))
+        session = self._settlement.open_session(channel, is_lease=True)
+        channel.watch(functools.partial(self._on_session_closed, session))
         are_clean = queues - self._astray
         self._astray |= queues
-        flight = self._copies(due)
-        lane.is_filling = True
+        batch = self._copies(due)
+        session.is_filling = True
         try:
-            count = await self._bring(flight, lane, queues)
+            count = await self._bring(batch, session, queues)
         except exceptions.AMQPError:
-            return  # the channel is lost, and has told
+            return  # the channel's watcher handles the loss
         finally:
-            lane.is_filling = False
+            session.is_filling = False
         if count == len(due):
             self._astray -= are_clean
             _log.info("The hold on long jobs is renewed. jobs=%s", ",".join(message.id for _, message in due))
         else:
-            trouble = flight.error or flight.trouble or f"{count} of {len(due)} copies arrived in time"
+            trouble = batch.error or batch.trouble or f"{count} of {len(due)} copies arrived in time"
             _log.warning("The hold on long jobs can't be renewed; trying on. error=%s", trouble)
-        self._holds.close_if_done(lane)
+        self._settlement.close_if_done(session)
 
     async def _declare(self, channel: Channel, queue: str) -> None:
-        """Make the lease queue, or say that it is in use. Even with `declare=False`: it is the worker's own."""
+        """Declare the lease queue, which also resets its expiry. `declare=False` does not apply to it."""
         names = self._topology.names
         await channel.call(
             channel.raw.queue_declare,
@@ -211,73 +212,73 @@ class Renewal:
         )
         self._made.add(queue)
 
-    def _copies(self, due: Sequence[tuple[Hold, Message]]) -> Flight:
-        """Return copies of what is held, each of them expected from now on."""
+    def _copies(self, due: Sequence[tuple[HeldMessage, Message]]) -> PublishBatch:
+        """Return a batch of copies, and register them as expected."""
         nonce, exchange = os.urandom(6).hex(), self._topology.names.exchange
-        letters = []
+        envelopes = []
         for index, (hold, message) in enumerate(due):
             put = f"{nonce}-{index}"
             header = wire.encode(copy_of(hold, message), put)
-            letters.append(Letter(exchange, self._lease(message.queue), header, message.body, message.id))
-            self._holds.expected.expect(key_of(message, put), hold)
-        return Flight(letters, nonce=nonce, queues=frozenset())
+            envelopes.append(Envelope(exchange, self._lease(message.queue), header, message.body, message.id))
+            self._settlement.expected.expect(key_of(message, put), hold)
+        return PublishBatch(envelopes, nonce=nonce, queues=frozenset())
 
-    async def _bring(self, flight: Flight, lane: Lane, queues: Iterable[str]) -> int:
-        """Hand copies over, and take whatever comes to the lease queues meanwhile. Returns how many copies came."""
-        raw, strange, count, are_here = lane.channel.raw, list[int](), 0, asyncio.Event()
+    async def _bring(self, batch: PublishBatch, session: Session, queues: Iterable[str]) -> int:
+        """Publish copies while consuming the lease queues. Return how many arrived."""
+        raw, strange, count, are_here = session.channel.raw, list[int](), 0, asyncio.Event()
 
         def take(queue: str, _: Any, method: Any, properties: Encoded, body: bytes) -> None:
             nonlocal count
             received = wire.decode(properties.data, body, queue, redelivered=method.redelivered)
             key = key_of(received.message, received.marks.put)
-            if self._holds.recognise(key, lane, method.delivery_tag, 0, received.returns):
+            if self._settlement.recognise(key, session, method.delivery_tag, 0, received.returns):
                 count += 1
-                if count == len(flight.letters):
+                if count == len(batch.envelopes):
                     are_here.set()
-            elif (received.marks.put or "").startswith(f"{flight.nonce}-"):
+            elif (received.marks.put or "").startswith(f"{batch.nonce}-"):
                 raw.basic_ack(method.delivery_tag)  # published twice by a lost connection, and held already
             else:
                 strange.append(method.delivery_tag)
 
         for queue in queues:
-            await lane.channel.call(
+            await session.channel.call(
                 raw.basic_consume,
                 queue=self._lease(queue),
                 on_message_callback=functools.partial(take, queue),
                 consumer_tag=queue,
                 arguments={"x-consumer-timeout": LONG_RUN},
             )
-        await self._hand_over(flight, are_here)
+        await self._publish(batch, are_here)
         for queue in queues:
-            await lane.channel.call(raw.basic_cancel, consumer_tag=queue)
-        for tag in strange:  # left over from what was lost: they go back where they came from
+            await session.channel.call(raw.basic_cancel, consumer_tag=queue)
+        for tag in strange:  # left by a lost channel; they expire into their work queue
             raw.basic_nack(tag, requeue=True)
         return count
 
-    async def _hand_over(self, flight: Flight, are_here: asyncio.Event) -> None:
-        """Publish copies, and wait until they are here, if they can be stored."""
+    async def _publish(self, batch: PublishBatch, are_here: asyncio.Event) -> None:
+        """Publish copies and, if they are stored, wait for their arrival."""
         producer, landed = self._producer(), asyncio.Event()
-        producer.submit(flight, come_back(landed.set))
+        producer.submit(batch, threadsafe_callback(landed.set))
         try:
             async with asyncio.timeout(_COPY_TIMEOUT):
                 await landed.wait()
-                if flight.is_stored:
+                if batch.is_stored:
                     await are_here.wait()
         except TimeoutError:
             pass  # the caller sees what is missing
         finally:
-            producer.recall(flight)
+            producer.recall(batch)
 
-    def _on_lane_closed(self, lane: Lane, reason: Exception) -> None:
-        """Expect what was held by a lease: it goes back by itself, and comes again."""
-        self._leave(lane)
-        self._holds.lose(lane, ())
+    def _on_session_closed(self, session: Session, reason: Exception) -> None:
+        """Expect a lost channel's copies, which return through their work queue."""
+        self._leave(session)
+        self._settlement.lose(session, ())
         self.learn(reason, is_lease=True)
 
-    def _leave(self, lane: Lane) -> None:
-        """Count the lease queues as full to which something goes back from this lane."""
-        if lane.is_lease:
-            self._astray.update(hold.key[0] for hold in lane.open.values() if hold.key is not None)
+    def _leave(self, session: Session) -> None:
+        """Mark the lease queues to which this session's messages return."""
+        if session.is_lease:
+            self._astray.update(hold.key[0] for hold in session.open.values() if hold.key is not None)
 
     def _refuse(self, error: Exception) -> None:
         self._is_refused = True
@@ -286,7 +287,7 @@ class Renewal:
             "job keeps its queue from freeing disk space before RabbitMQ 4.3, and may run again after 30 min unless "
             "rabbitmq.conf has consumer_timeout = 31536000000. error=%s",
             self._topology.names.lease("*", "*"),
-            faults.text_of(error),
+            errors.text_of(error),
         )
 
     def _lease(self, queue: str) -> str:

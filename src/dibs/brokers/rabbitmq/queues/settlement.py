@@ -1,6 +1,7 @@
-"""What one consumer holds: by which channels, and what becomes of it when it is settled, lost, or comes again.
+"""Acknowledges and requeues a consumer's messages, and handles lost channels and redeliveries.
 
-On the consumer's I/O thread. What the owner's thread shares stands behind `lock`.
+An outcome takes three steps: publish the retry or dead letter (`republisher.py`), write the ledger entry
+(`outcomes.py`), acknowledge. Runs on the consumer's I/O thread.
 """
 
 from __future__ import annotations
@@ -9,132 +10,121 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from dibs.brokers.rabbitmq.amqp.background import Chores
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.queues.held import Hold, Key, Lane, Record
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Key, Replacement, Session
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.outcomes import Outcomes
+from dibs.brokers.rabbitmq.queues.outcomes import OutcomeWriter
 from dibs.brokers.rabbitmq.queues.producer import Producer
-from dibs.brokers.rabbitmq.queues.redeliveries import Expected
-from dibs.brokers.rabbitmq.queues.republisher import Records
-from dibs.brokers.rabbitmq.queues.requeues import Returns, copy_of
+from dibs.brokers.rabbitmq.queues.redeliveries import Redeliveries
+from dibs.brokers.rabbitmq.queues.republisher import Republisher
+from dibs.brokers.rabbitmq.queues.requeues import RequeueCounter, copy_of
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message
 
 _log = logging.getLogger("dibs.rabbitmq")
 
 
-class Holds:
-    """Those of one consumer."""
+class Settlement:
+    """Owns the unacknowledged messages of one consumer."""
 
     def __init__(self, names: Names, producer: Callable[[], Producer], mailbox: Mailbox, *, memory: int) -> None:
-        """Begin with nothing.
-
-        Args:
-            names: of the namespace.
-            producer: what is to be stored goes by it.
-            bell: is rung when `lost` or `cancelled` changes; its lock guards both, and `taken`.
-            memory: how many messages the server can be waiting for at once, over all queues. So many that are
-                over are remembered should they come again.
-        """
+        """Remember `memory` finished messages (the total prefetch), in case they are redelivered."""
         self._mailbox = mailbox
         self._memory = memory
-        self._chores = Chores()
-        self.lanes: list[Lane] = []
-        self.expected = Expected(memory)
-        self.returns = Returns()
-        self.records = Records(names, producer, self._on_stored, self._on_skipped)
-        self.outcomes = Outcomes(producer, self._acknowledge, lambda: sum(len(lane.open) for lane in self.lanes))
+        self._background = BackgroundTasks()
+        self.sessions: list[Session] = []
+        self.expected = Redeliveries(memory)
+        self.returns = RequeueCounter()
+        self.republisher = Republisher(names, producer, self._on_stored, self._on_skipped)
+        self.outcomes = OutcomeWriter(
+            producer, self._acknowledge, lambda: sum(len(session.open) for session in self.sessions)
+        )
 
-    def open_lane(self, channel: Channel, *, is_lease: bool = False) -> Lane:
-        """Return a new lane by this channel."""
-        lane = Lane(channel, memory=self._memory, is_lease=is_lease)
-        self.lanes.append(lane)
-        return lane
+    def open_session(self, channel: Channel, *, is_lease: bool = False) -> Session:
+        """Start tracking the messages of a channel."""
+        session = Session(channel, memory=self._memory, is_lease=is_lease)
+        self.sessions.append(session)
+        return session
 
     def settle(
         self,
-        done: Sequence[Hold],
-        records: Iterable[tuple[Hold, Record]] = (),
-        released: Iterable[tuple[Hold, Message]] = (),
+        done: Sequence[HeldMessage],
+        records: Iterable[tuple[HeldMessage, Replacement]] = (),
+        released: Iterable[tuple[HeldMessage, Message]] = (),
     ) -> None:
-        """Let go of what is done, of what else has an outcome behind its record, and give back what is released.
+        """Finish `done`, publish the replacements in `records`, and requeue `released`.
 
-        What is lost waits until it comes again.
+        The outcome of a lost message waits for its redelivery.
         """
         self._end(done)
         for hold, record in records:
-            hold.is_over, hold.record = True, record
-            if hold.lane is None:
+            hold.is_over, hold.replacement = True, record
+            if hold.session is None:
                 self.expected.settle(hold)
             else:
-                self.records.begin(hold)
-        self.give_back(released)
+                self.republisher.begin(hold)
+        self.requeue(released)
 
-    def give_back(self, released: Iterable[tuple[Hold, Message]]) -> None:
-        """Have messages handed out again.
+    def requeue(self, released: Iterable[tuple[HeldMessage, Message]]) -> None:
+        """Requeue messages.
 
         A copy is published if a requeue could be mistaken for a death, or would leave the message in a lease queue.
         """
-        returned: dict[Lane, list[Hold]] = {}
+        returned: dict[Session, list[HeldMessage]] = {}
         for hold, message in released:
-            lane = hold.lane
-            if message.is_suspect or (lane is not None and lane.is_lease):
-                self.settle((), [(hold, Record(copy_of(hold, message)))])
-            elif lane is None:
+            session = hold.session
+            if message.is_suspect or (session is not None and session.is_lease):
+                self.settle((), [(hold, Replacement(copy_of(hold, message)))])
+            elif session is None:
                 self.expected.forget(hold)
             elif self.returns.can_requeue(hold, message):
                 self.returns.leave(hold, is_requeue=True)
-                returned.setdefault(lane, []).append(hold)
+                returned.setdefault(session, []).append(hold)
             else:
-                self.settle((), [(hold, Record(copy_of(hold, message), is_optional=True))])
-        for lane, holds in returned.items():
-            lane.give_back(holds)
+                self.settle((), [(hold, Replacement(copy_of(hold, message), is_optional=True))])
+        for session, holds in returned.items():
+            session.requeue(holds)
 
-    def lose(self, lane: Lane, untaken: Collection[Hold]) -> None:
-        """Remember what was held by a lane whose channel has ended, save what the owner never had."""
-        if lane not in self.lanes:
-            return  # nothing is held by it, and it was about to be closed
-        self.lanes.remove(lane)
-        self._expect_acknowledged(lane)
-        self._mailbox.mark_lost(lane.open.values())
-        for hold in lane.open.values():
-            hold.lane = None
-            if not lane.is_lease:  # else it comes back by its main queue, which has not counted it
+    def lose(self, session: Session, untaken: Collection[HeldMessage]) -> None:
+        """Expect the redelivery of a closed channel's messages, except those that the worker never took."""
+        if session not in self.sessions:
+            return  # it was empty and about to be closed
+        self.sessions.remove(session)
+        self._expect_acknowledged(session)
+        self._mailbox.mark_lost(session.open.values())
+        for hold in session.open.values():
+            hold.session = None
+            if not session.is_lease:  # else it comes back by its main queue, which has not counted it
                 self.returns.leave(hold)
             if hold in untaken:
                 continue
             self.expected.lose(hold)
             if hold.is_over:
                 self.expected.settle(hold)
-                self.records.suspend(hold)
+                self.republisher.suspend(hold)
                 self.outcomes.suspend(hold)
 
-    def recognise(self, key: Key | None, lane: Lane, tag: int, subscription: int, returns: int | None) -> bool:
-        """Tell whether a message that has come is held already, or over, and is not to be handed out.
+    def recognise(self, key: Key | None, session: Session, tag: int, generation: int, returns: int | None) -> bool:
+        """Adopt a delivery if its job is running or finished here. Return False if the job must run.
 
-        Args:
-            key: of the message.
-            lane: by which it has come.
-            tag: its own on that lane.
-            subscription: by which it has come.
-            returns: how often it has come back, as the server counts.
+        `returns` is the server's delivery count.
         """
         hold = None if key is None else self.expected.pop(key)
         if hold is None or key is None:
             return False
-        is_lost = hold.lane is None
+        is_lost = hold.session is None
         if is_lost and hold.key != key:  # a copy, come too late: its original is over, or was taken back
-            lane.channel.raw.basic_ack(tag)
+            session.channel.raw.basic_ack(tag)
             return True
-        if hold.lane is not None:
-            hold.lane.replace(hold)
-            self.close_if_done(hold.lane)
-        hold.key, hold.subscription = key, subscription
+        if hold.session is not None:
+            hold.session.replace(hold)
+            self.close_if_done(hold.session)
+        hold.key, hold.generation = key, generation
         self.returns.arrive(hold, returns)
-        lane.take(hold, tag)
-        if hold.record is not None:
-            self.records.begin(hold)
+        session.take(hold, tag)
+        if hold.replacement is not None:
+            self.republisher.begin(hold)
         elif hold.is_over:
             self._end([hold])
         elif is_lost:
@@ -142,34 +132,38 @@ class Holds:
             self._mailbox.mark_redelivered(hold)
         return True
 
-    def unsettled(self, holds: Sequence[Hold]) -> list[tuple[Hold, Message]]:
-        """Return those of these holds whose outcome is not known, or not stored yet, with what was received."""
-        recorded = [(hold, hold.record.original or hold.record.message) for hold in holds if hold.record is not None]
+    def unsettled(self, holds: Sequence[HeldMessage]) -> list[tuple[HeldMessage, Message]]:
+        """Return those of these messages whose outcome is unknown or not stored yet, as they were received."""
+        recorded = [
+            (hold, hold.replacement.original or hold.replacement.message)
+            for hold in holds
+            if hold.replacement is not None
+        ]
         taken = self._mailbox.taken()
         return recorded + [(hold, taken[hold].message) for hold in holds if hold in taken]
 
-    def close_if_done(self, lane: Lane) -> None:
-        """End a lease lane whose messages are all gone."""
-        if lane.is_lease and not (lane.open or lane.is_filling) and lane in self.lanes:
-            self.lanes.remove(lane)
-            self._expect_acknowledged(lane)
-            self._chores.begin(lane.channel.close())
+    def close_if_done(self, session: Session) -> None:
+        """End a lease session whose messages are all gone."""
+        if session.is_lease and not (session.open or session.is_filling) and session in self.sessions:
+            self.sessions.remove(session)
+            self._expect_acknowledged(session)
+            self._background.begin(session.channel.close())
 
     async def close(self) -> None:
-        """Give back all that is held."""
-        self.records.give_up()
-        channels = [lane.channel for lane in self.lanes if lane.channel.is_open]
+        """Requeue all messages and close their channels."""
+        self.republisher.give_up()
+        channels = [session.channel for session in self.sessions if session.channel.is_open]
         for channel in channels:
             channel.raw.basic_nack(0, multiple=True, requeue=True)
         await asyncio.gather(*(channel.close() for channel in channels))
 
-    def _end(self, holds: Iterable[Hold]) -> None:
-        """Let go of what is over, behind what the ledger is told of it. What is lost waits until it comes again."""
-        recorded: list[Hold] = []
-        unrecorded: list[Hold] = []
+    def _end(self, holds: Iterable[HeldMessage]) -> None:
+        """Write the ledger entries of finished messages, then acknowledge them."""
+        recorded: list[HeldMessage] = []
+        unrecorded: list[HeldMessage] = []
         for hold in holds:
             hold.is_over = True
-            if hold.lane is None:
+            if hold.session is None:
                 self.expected.settle(hold)
             elif hold.entry is None:
                 recorded.append(hold)
@@ -180,33 +174,33 @@ class Holds:
         if unrecorded:
             self.outcomes.add(unrecorded)
 
-    def _acknowledge(self, holds: Iterable[Hold]) -> None:
-        by_lane: dict[Lane | None, list[Hold]] = {}
+    def _acknowledge(self, holds: Iterable[HeldMessage]) -> None:
+        by_session: dict[Session | None, list[HeldMessage]] = {}
         for hold in holds:
-            if hold.follow_ups and hold.lane is not None:
-                hold.record, *hold.follow_ups = hold.follow_ups
-                self.records.begin(hold)  # returns here when it is confirmed
+            if hold.follow_ups and hold.session is not None:
+                hold.replacement, *hold.follow_ups = hold.follow_ups
+                self.republisher.begin(hold)  # returns here when it is confirmed
             else:
-                by_lane.setdefault(hold.lane, []).append(hold)
-        for lane, held in by_lane.items():
-            if lane is not None:
-                lane.acknowledge(held)
-                self.close_if_done(lane)
+                by_session.setdefault(hold.session, []).append(hold)
+        for session, held in by_session.items():
+            if session is not None:
+                session.acknowledge(held)
+                self.close_if_done(session)
                 continue
             for hold in held:
                 self.expected.settle(hold)
 
-    def _on_stored(self, hold: Hold) -> None:
-        if hold.lane is not None:
+    def _on_stored(self, hold: HeldMessage) -> None:
+        if hold.session is not None:
             self._end([hold])
 
-    def _on_skipped(self, hold: Hold) -> None:
-        if hold.lane is not None:
+    def _on_skipped(self, hold: HeldMessage) -> None:
+        if hold.session is not None:
             self.returns.leave(hold, is_requeue=True)
-            hold.lane.give_back([hold])
+            hold.session.requeue([hold])
 
-    def _expect_acknowledged(self, lane: Lane) -> None:
-        for key in lane.acknowledged:
-            over = Hold(key)
+    def _expect_acknowledged(self, session: Session) -> None:
+        for key in session.acknowledged:
+            over = HeldMessage(key)
             over.is_over = True
             self.expected.expect(key, over)

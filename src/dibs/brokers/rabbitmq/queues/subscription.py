@@ -1,7 +1,7 @@
-"""One queue's subscriptions, on a channel of their own. Runs on the consumer's I/O thread.
+"""The subscription to one queue, on its own channel. Runs on the consumer's I/O thread.
 
 The server refuses a consumer by closing its channel, and a queue whose node is dead can block a channel for a minute.
-With one channel per queue, neither affects the other queues. A feed retries until its queue is available again.
+With one channel per queue, neither affects the other queues. An unavailable queue is retried.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from typing import Any, Protocol
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
-from dibs.brokers.rabbitmq.amqp.background import Chores
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.deliveries import Arrival, Arrivals
-from dibs.brokers.rabbitmq.queues.held import Lane
+from dibs.brokers.rabbitmq.amqp.deliveries import DeliveryReader, RawDelivery
+from dibs.brokers.rabbitmq.queues.held import Session
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.settlement import Holds
+from dibs.brokers.rabbitmq.queues.settlement import Settlement
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, Topology
 from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.backoff import Backoff
@@ -42,44 +42,44 @@ _CLOSED = "The server closed a consumer's channel and will redeliver its jobs. q
 
 
 class Subscriber(Protocol):
-    """The object that all feeds of a consumer deliver to."""
+    """The object that all subscriptions of a consumer deliver to."""
 
-    holds: Holds
+    settlement: Settlement
     mailbox: Mailbox
     #: Limits the number of test connections.
     trials: asyncio.Semaphore
 
-    def on_ready(self, feed: Feed) -> None:
-        """Note that the feed has a new channel without subscriptions."""
+    def on_ready(self, subscription: Subscription) -> None:
+        """Note that the subscription has a new channel without consumers."""
         ...
 
-    def on_health(self, feed: Feed) -> None:
-        """Note that the feed's `error` has changed."""
+    def on_health(self, subscription: Subscription) -> None:
+        """Note that the subscription's `error` has changed."""
         ...
 
-    def on_arrivals(self, feed: Feed, lane: Lane, batch: Sequence[Arrival]) -> None:
+    def on_arrivals(self, subscription: Subscription, session: Session, batch: Sequence[RawDelivery]) -> None:
         """Take deliveries."""
         ...
 
-    def on_closed(self, lane: Lane, reason: Exception) -> bool:
-        """Note that the server took back a lane's deliveries. Return whether the consumer timeout was the cause."""
+    def on_closed(self, session: Session, reason: Exception) -> bool:
+        """Note that a session's channel closed. Return whether the consumer timeout was the cause."""
         ...
 
 
-class Feed:
-    """Keeps the subscriptions to one queue in line with what its receiver asks for."""
+class Subscription:
+    """Keeps the AMQP consumers of one queue at the prefetch that the receiver asks for."""
 
     def __init__(self, queue: str, topology: Topology, receiver: Subscriber) -> None:
         self.queue = queue
-        self.lane: Lane | None = None
+        self.session: Session | None = None
         #: Why the queue is unavailable.
         self.error: Exception | None = None
         #: Rises with each `unsubscribe`. A delivery carries the number under which it was requested.
-        self.subscription = 0
+        self.generation = 0
         self.is_paused = False
         self._topology = topology
         self._receiver = receiver
-        self._chores = Chores()
+        self._background = BackgroundTasks()
         self._task: asyncio.Task[None] | None = None
         self._has_work = asyncio.Event()
         #: The total prefetch that was asked for, and the prefetch of each consumer tag.
@@ -95,7 +95,7 @@ class Feed:
         self._is_cancelled = self._is_timed_out = False
         #: None: assume that a queue which was declared without arguments is classic.
         self._is_classic: bool | None = None
-        #: The connection was lost during a request of this feed, which may have been the cause.
+        #: The connection was lost during a request of this subscription, which may have been the cause.
         self._needs_trial = False
 
     def start(self, connection: Connection) -> None:
@@ -111,7 +111,7 @@ class Feed:
 
     async def fetch(self, count: int, patience: float) -> bool:
         """Subscribe for `count` messages, and tell whether the queue had that many. Waits `patience` s at most."""
-        if self.lane is None or self.is_paused:
+        if self.session is None or self.is_paused:
             return False
         before, self._flushed = self._received, asyncio.Event()
         self.widen(count)
@@ -122,8 +122,8 @@ class Feed:
         return self._received - before >= count
 
     def unsubscribe(self) -> None:
-        """Cancel all subscriptions."""
-        self.subscription += 1
+        """Cancel all consumers."""
+        self.generation += 1
         self._wanted = 0
         self._obsolete += self._consumers
         self._consumers.clear()
@@ -136,9 +136,9 @@ class Feed:
 
     def fail(self, error: Exception) -> None:
         """Note why the queue is unavailable. A repeated reason is logged once."""
-        if self.error is None or faults.code_of(error) != faults.code_of(self.error):
+        if self.error is None or errors.code_of(error) != errors.code_of(self.error):
             text = "A queue is unavailable; it is skipped until it is back. queue=%s error=%s"
-            _log.warning(text, self.queue, faults.text_of(error))
+            _log.warning(text, self.queue, errors.text_of(error))
         self.error = error
         self._receiver.on_health(self)
 
@@ -156,12 +156,12 @@ class Feed:
                 await self._serve(*await self._open(connection))
             except (exceptions.AMQPError, DibsError) as error:
                 if connection.is_closed or connection.is_closing:
-                    self._needs_trial |= faults.code_of(error) >= faults.NOT_IMPLEMENTED
+                    self._needs_trial |= errors.code_of(error) >= errors.NOT_IMPLEMENTED
                     return
-                if not self._is_classic and "x-consumer-timeout" in faults.text_of(error):
+                if not self._is_classic and "x-consumer-timeout" in errors.text_of(error):
                     self._is_classic = True
                     continue
-                if self._is_timed_out or "unknown delivery tag" in faults.text_of(error):
+                if self._is_timed_out or "unknown delivery tag" in errors.text_of(error):
                     _log.warning(_CLOSED, self.queue, error)  # a delivery caused it, not the pending request
                 else:
                     self.fail(error)
@@ -181,36 +181,36 @@ class Feed:
             try:
                 async with asyncio.timeout(_TRIAL_TIMEOUT):
                     await self._topology.ensure(connection, [self.queue])
-                    lane, arrivals = await self._open(connection)
-                    channel, tag = lane.channel, self._new_tag(arrivals)
+                    session, arrivals = await self._open(connection)
+                    channel, tag = session.channel, self._new_tag(arrivals)
                     self._obsolete.append(tag)
                     await channel.call(channel.raw.basic_qos, prefetch_count=1)
                     await self._consume(channel, tag)
                     await self._cancel(channel, arrivals)
-                    if any(hold.record is not None for hold in lane.open.values()):
-                        await self._receiver.holds.records.finish()
+                    if any(hold.replacement is not None for hold in session.open.values()):
+                        await self._receiver.settlement.republisher.finish()
                     connection.close()
                     await connection.ended.wait()
             except TimeoutError as error:
                 raise _no_answer(_TRIAL_TIMEOUT) from error
             finally:
-                self._drop_lane()
+                self._drop_session()
                 connection.abort()
         self._needs_trial = False
 
-    async def _open(self, connection: Connection) -> tuple[Lane, Arrivals]:
+    async def _open(self, connection: Connection) -> tuple[Session, DeliveryReader]:
         channel = await Channel.open(connection)
         if channel.reason is not None:
             raise channel.reason
-        lane = self._receiver.holds.open_lane(channel)
-        channel.watch(functools.partial(self._on_closed, lane))
+        session = self._receiver.settlement.open_session(channel)
+        channel.watch(functools.partial(self._on_closed, session))
         channel.raw.add_on_cancel_callback(self._on_cancelled)
-        return lane, Arrivals(channel, functools.partial(self._on_arrivals, lane))
+        return session, DeliveryReader(channel, functools.partial(self._on_arrivals, session))
 
-    async def _serve(self, lane: Lane, arrivals: Arrivals) -> None:
+    async def _serve(self, session: Session, arrivals: DeliveryReader) -> None:
         """Carry out requests, one at a time, until the channel closes."""
-        channel = lane.channel
-        self.lane, self._wanted, self._is_cancelled = lane, 0, False
+        channel = session.channel
+        self.session, self._wanted, self._is_cancelled = session, 0, False
         if self.error is not None:
             self.widen(1)  # only a consumer shows that the queue is available again
         self._receiver.on_ready(self)
@@ -219,8 +219,8 @@ class Feed:
             if self._obsolete:
                 await self._cancel(channel, arrivals)
             elif self._is_cancelled:
-                self._drop_lane()
-                self._chores.begin(_close_when_empty(lane))
+                self._drop_session()
+                self._background.begin(_close_when_empty(session))
                 raise BrokerUnavailable("the server cancelled the consumer: the queue was deleted, or its node died")
             elif (more := self._wanted - sum(self._consumers.values())) > 0:
                 await self._subscribe(channel, arrivals, more)
@@ -233,11 +233,11 @@ class Feed:
         if channel.connection.is_open:
             _log.warning(_CLOSED, self.queue, channel.reason)
 
-    async def _subscribe(self, channel: Channel, arrivals: Arrivals, prefetch: int) -> None:
+    async def _subscribe(self, channel: Channel, arrivals: DeliveryReader, prefetch: int) -> None:
         """Add a consumer, because the prefetch of an existing one cannot be changed."""
-        subscription = self.subscription
+        generation = self.generation
         await channel.call(channel.raw.basic_qos, prefetch_count=prefetch)
-        if subscription != self.subscription:
+        if generation != self.generation:
             return
         tag = self._new_tag(arrivals)
         self._consumers[tag] = prefetch
@@ -261,7 +261,7 @@ class Feed:
         await asyncio.sleep(_ANSWER_TIMEOUT)
         self.fail(_no_answer(_ANSWER_TIMEOUT))
         is_alive = asyncio.Event()
-        self._chores.begin(_ping(connection, is_alive))
+        self._background.begin(_ping(connection, is_alive))
         await asyncio.sleep(_ANSWER_TIMEOUT)
         while not is_alive.is_set() and connection.is_open:
             # The network may only be slow, and running jobs would be redelivered.
@@ -269,9 +269,9 @@ class Feed:
                 connection.abort()
             await asyncio.sleep(_CLOSE_INTERVAL)
 
-    def _new_tag(self, arrivals: Arrivals) -> str:
+    def _new_tag(self, arrivals: DeliveryReader) -> str:
         tag = f"{self.queue}-{os.urandom(4).hex()}"
-        arrivals.expect(tag, self.queue, self.subscription)
+        arrivals.expect(tag, self.queue, self.generation)
         return tag
 
     async def _consume(self, channel: Channel, tag: str) -> None:
@@ -280,12 +280,12 @@ class Feed:
         await channel.call(
             channel.raw.basic_consume,
             queue=self._topology.names.stored(self.queue),
-            on_message_callback=lambda *_: None,  # `Arrivals` intercepts the deliveries
+            on_message_callback=lambda *_: None,  # `DeliveryReader` intercepts the deliveries
             consumer_tag=tag,
             arguments=None if is_classic else {"x-consumer-timeout": LONG_RUN},
         )
 
-    async def _cancel(self, channel: Channel, arrivals: Arrivals) -> None:
+    async def _cancel(self, channel: Channel, arrivals: DeliveryReader) -> None:
         tags = tuple(self._obsolete)
         await channel.cancel(tags)
         for tag in tags:
@@ -297,9 +297,9 @@ class Feed:
         while self._after_cancel and not self._obsolete:
             self._after_cancel.pop(0)()
 
-    def _on_arrivals(self, lane: Lane, batch: Sequence[Arrival]) -> None:
+    def _on_arrivals(self, session: Session, batch: Sequence[RawDelivery]) -> None:
         self._received += len(batch)
-        self._receiver.on_arrivals(self, lane, batch)
+        self._receiver.on_arrivals(self, session, batch)
 
     def _on_cancelled(self, frame: Any) -> None:
         if frame.method.consumer_tag in self._consumers:
@@ -307,30 +307,32 @@ class Feed:
             self._is_classic = False  # 4.3 also cancels at a timeout, and a virtual host may default to quorum queues
             self.unsubscribe()
 
-    def _on_closed(self, lane: Lane, reason: Exception) -> None:
-        self._is_timed_out = self._receiver.on_closed(lane, reason)
-        if lane is self.lane:
-            self._drop_lane()
+    def _on_closed(self, session: Session, reason: Exception) -> None:
+        self._is_timed_out = self._receiver.on_closed(session, reason)
+        if session is self.session:
+            self._drop_session()
 
-    def _drop_lane(self) -> None:
-        self.lane = None
+    def _drop_session(self) -> None:
+        self.session = None
         self._consumers.clear()
         self._obsolete.clear()
         self.unsubscribe()
         self._report_cancelled()
 
 
-async def serve_apart(shared: Connection, feeds: Sequence[Feed]) -> None:
-    """Serve feeds that `shared` has no channels for through another connection to the same node, until cancelled."""
+async def serve_apart(shared: Connection, subscriptions: Sequence[Subscription]) -> None:
+    """Serve subscriptions that `shared` has no channels for on another connection, until cancelled."""
     while True:
         try:
             connection = await shared.open_another()
         except (exceptions.AMQPError, ConnectionError) as error:
-            for feed in feeds:
-                feed.fail(BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}"))
+            for subscription in subscriptions:
+                subscription.fail(
+                    BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}")
+                )
         else:
-            for feed in feeds:
-                feed.start(connection)
+            for subscription in subscriptions:
+                subscription.start(connection)
             try:
                 await connection.ended.wait()
             finally:
@@ -345,11 +347,11 @@ async def _ping(connection: Connection, answered: asyncio.Event) -> None:
         await channel.close()
 
 
-async def _close_when_empty(lane: Lane) -> None:
+async def _close_when_empty(session: Session) -> None:
     """Keep a channel open for the jobs that still run: an outcome is recorded only while its delivery is held."""
-    while lane.channel.is_open:
-        if not lane.open:
-            lane.channel.raw.close()
+    while session.channel.is_open:
+        if not session.open:
+            session.channel.raw.close()
         await asyncio.sleep(_CLOSE_INTERVAL)
 
 

@@ -1,7 +1,6 @@
-"""What must exist in the server before a message can go its way: names, arguments, declares and bindings.
+"""Names, declares and binds the work queues, dead-letter queues and delay levels.
 
-Declares only what is missing, once per connection; never redeclares a queue into another form and never
-deletes one.
+Each is declared once per connection. An existing queue is never changed or deleted.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any
 
 from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import errors as faults
+from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
 from dibs.brokers.rabbitmq.amqp.connection import Connection
@@ -53,21 +52,21 @@ ARGUMENTS: dict[str, dict[str, Any]] = {
 }
 #: RabbitMQ 4.0 to 4.2 keep messages of this priority and above in a separate line of a quorum queue.
 HIGH_PRIORITY = 5
-#: The queue, in name only, whose dead letters are the delayed messages that found no queue any more.
+#: A pseudo-queue. Its dead letters are the delayed messages whose queue no longer exists.
 LOST = "dibs"
 
 _NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
 
 
 class Names(LedgerNames):
-    """What things of one namespace are called in the server."""
+    """The names of one namespace's exchanges and queues."""
 
     def __init__(self, namespace: str) -> None:
         self._prefix = f"{namespace}." if namespace else ""
         super().__init__(self._prefix)
         #: The exchange that jobs are published to.
         self.exchange = f"{self._prefix}dibs"
-        #: The exchange at the end of a delay, and where it sends what has no queue any more.
+        #: The exchange at the end of a delay, and its alternate exchange for unroutable messages.
         self.due = f"{self._prefix}dibs.delay.due"
         self.lost = f"{self._prefix}dibs.delay.lost"
         self.lost_queue = f"{self._prefix}{LOST}{DEAD_SUFFIX}"
@@ -97,11 +96,11 @@ class Names(LedgerNames):
         return f"{self._prefix}dibs.lease.{consumer}.{queue}"
 
     def walk(self, queue: str) -> str:
-        """Return the name of the queue that keeps a second walker off the dead letters of `queue`."""
+        """Return the name of the exclusive queue that locks the dead letters of `queue`."""
         return f"{self._prefix}dibs.walk.{queue}"
 
     def move(self, nonce: str = "") -> str:
-        """Return the name of the queue that keeps a second mover out; with a nonce, one that tells where this is."""
+        """Return the name of the exclusive queue that locks a move or, with a nonce, identifies its source."""
         return f"{self._prefix}dibs.move{f'.{nonce}' if nonce else ''}"
 
     def level(self, number: int) -> str:
@@ -149,23 +148,23 @@ def splits_levels(connection: Connection) -> bool:
 
 
 class Topology:
-    """What of it is known to exist, for one connection."""
+    """Declares queues, and remembers which ones exist."""
 
     def __init__(
         self, names: Names, types: Mapping[str, str], *, may_declare: bool, patience: float = PATIENCE
     ) -> None:
-        """Begin knowing nothing.
+        """Start with no known queues.
 
         Args:
-            names: of the namespace.
-            types: how each queue is to be made, where that was said; may grow.
-            may_declare: False: take everything for granted.
+            names: the namespace's names.
+            types: the configured type of each queue. The caller may add more later.
+            may_declare: if False, assume that everything exists.
             patience: seconds after which a silent queue counts as unavailable.
         """
         self.names = names
         self.may_declare = may_declare
         self.probe = Probe(patience)
-        #: Queues in a form of others, in which the server's limit on running times holds.
+        #: Queues without dibs' arguments, to which the consumer timeout applies.
         self.foreign: set[str] = set()
         #: Queues whose declare without arguments succeeded.
         self.classic: set[str] = set()
@@ -174,12 +173,12 @@ class Topology:
         self._queues: set[str] = set()
         self._levels = 0
         self._has_exchanges = False
-        #: Held by who declares one of these: others who need it wait, and then find it there.
+        #: Concurrent callers wait for the first one's declare.
         self._declaring_queue: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._declaring_exchanges, self._declaring_levels = asyncio.Lock(), asyncio.Lock()
 
     def forget(self, queues: Iterable[str] | None = None) -> None:
-        """Take nothing for granted any more: the connection is new. Or only not these: a message came back."""
+        """Declare these queues (by default all), the exchanges and the delay levels again at their next use."""
         self._has_exchanges = False
         self._levels = 0
         self._queues.difference_update(tuple(self._queues) if queues is None else queues)
@@ -189,17 +188,12 @@ class Topology:
         return not self.may_declare or (queues <= self._queues and levels <= self._levels)
 
     async def ensure(self, connection: Connection, queues: Iterable[str], levels: int = 0) -> None:
-        """Declare what of these is missing: once, however many ask at the same time. An error is each one's own.
-
-        Args:
-            connection: to the server.
-            queues: with their dead letters; or the dead letters alone, under their own name.
-            levels: how many delay levels are needed.
+        """Declare missing queues with their dead-letter queues, and the first `levels` delay levels.
 
         Raises:
             AMQPError: the server refused it, or the connection was lost.
             BrokerUnavailable: a queue is down, silent, or exclusive to another connection.
-            QueueMismatch: a queue exists in a form that can't be used.
+            QueueMismatch: a queue exists with an unusable type.
         """
         if not self.may_declare:
             return
@@ -212,7 +206,7 @@ class Topology:
                     await self._declare_levels(connection, levels)
 
     async def _ensure_exchanges(self, connection: Connection) -> None:
-        """Declare where jobs are published, and where delays end: a queue that is made is bound to both."""
+        """Declare the exchanges for new jobs and for due jobs. Every work queue is bound to both."""
         async with self._declaring_exchanges:
             if not self._has_exchanges:
                 await self._declare_exchanges(connection)
@@ -274,22 +268,22 @@ class Topology:
             await self._declare_dead(connection, queue + DEAD_SUFFIX)
 
     async def _declare_dead(self, connection: Connection, queue: str) -> None:
-        """Declare a queue of dead letters. Who may not can still do all else: a dead letter says so when it comes."""
+        """Declare a dead-letter queue. A failure is only logged, because jobs can run without it."""
         try:
             await self._ensure_queue(connection, queue)
         except (BrokerUnavailable, QueueMismatch) as error:
             _log.warning(_NO_DEAD_LETTERS, error)
         except exceptions.ChannelClosedByBroker as error:
-            if error.reply_code != faults.ACCESS_REFUSED:
+            if error.reply_code != errors.ACCESS_REFUSED:
                 raise
             _log.warning("Dead letters have no place yet, and this user may not make one. error=%s", error.reply_text)
 
     async def _declare_or_adopt(self, connection: Connection, name: str, arguments: dict[str, Any]) -> bool:
-        """Declare a queue. Where one of that name exists in another form, it stays as it is: returns False."""
+        """Declare a queue. If it exists with other arguments, leave it unchanged and return False."""
         try:
             await self.probe.declare(connection, name, arguments)
         except exceptions.ChannelClosedByBroker as error:
-            if error.reply_code != faults.PRECONDITION_FAILED:
+            if error.reply_code != errors.PRECONDITION_FAILED:
                 raise
             if _DISCONNECTED in arguments and _DISCONNECTED in error.reply_text:
                 return await self._declare_or_adopt(connection, name, QUORUM)
@@ -315,7 +309,7 @@ class Topology:
         self._levels = levels
 
     async def _declare_level(self, channel: Channel, number: int) -> None:
-        """Declare one level: an exchange that sends what has its bit set to wait in its queue, else straight on."""
+        """Declare one level. Its exchange routes a message to its queue if the level's bit is set, else onwards."""
         raw, name = channel.raw, self.names.level(number)
         below = self.names.below(number)
         arguments = level_arguments(self.names, number)

@@ -1,8 +1,7 @@
-"""A `Message` as AMQP properties, headers and body, and back (design: "On the wire").
+"""Converts between a `Message` and AMQP properties and headers.
 
-What dibs publishes any AMQP client can read, and what any client publishes can be read here: a stranger's
-message may have anything, or nothing, in every place. What would act again if it were published again (an
-expiration, copies to others, the broker's own marks) travels in one header, `dibs-original`.
+Any AMQP client can read the result, and any client's message can be decoded. Properties and headers that would take
+effect again in a republished message, such as `expiration` and `CC`, travel in `dibs-original`.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.amqp import codec as fields
-from dibs.brokers.rabbitmq.queues import fastpath as plainform
+from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.queues import fastpath
 from dibs.brokers.rabbitmq.queues.fastpath import Plain
 from dibs.model.limits import HEADER_BYTES
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
@@ -42,18 +41,18 @@ _OWN_QUEUE = re.compile(r"(?:^|\.)dibs\.(delay|lease)\.")
 _LAST_SECOND = 253_402_300_799
 
 
-class Burial(msgspec.Struct, frozen=True):
-    """What a dead letter says beyond its message."""
+class Death(msgspec.Struct, frozen=True):
+    """Why, when and where a job died."""
 
     reason: str
     error: str
-    #: None: whoever set it aside did not say.
+    #: None if the dead letter does not say.
     died: int | None
     worker: str | None
 
 
 class Marks(msgspec.Struct, frozen=True, kw_only=True, rename=lambda name: f"dibs-{name.replace('_', '-')}"):
-    """The headers that are dibs' own, under their wire names: those that are there and have the right type."""
+    """The headers of dibs that are not optional fields of the message."""
 
     enqueued: int | None = None
     reason: str | None = None
@@ -113,14 +112,14 @@ class Received(msgspec.Struct, frozen=True):
 
     message: Message
     marks: Marks
-    #: How often it was given back before; None where it was, and the queue's type does not count.
+    #: The delivery count. None for a redelivery from a queue that does not count.
     returns: int | None
-    #: Whether somebody had it before.
+    #: Whether it was delivered before.
     is_again: bool
 
     @property
     def letter(self) -> DeadLetter:
-        """The message as the dead letter that it is; another client's says what it says."""
+        """The message as a dead letter."""
         return DeadLetter(
             message=self.message,
             reason=self.marks.reason or "",
@@ -130,17 +129,17 @@ class Received(msgspec.Struct, frozen=True):
         )
 
 
-def encode(message: Message, put: str, burial: Burial | None = None, *, reply_to: str | None = None) -> bytes:
-    """Return the properties of a message in wire form.
+def encode(message: Message, put: str, death: Death | None = None, *, reply_to: str | None = None) -> bytes:
+    """Encode a message's properties.
 
     Args:
-        message: its body is not looked at.
-        put: a nonce for this handover.
-        burial: given where the message is set aside.
-        reply_to: the queue where this process waits for outcomes, unless the message names one.
+        message: its body is ignored.
+        put: a nonce that identifies this publish.
+        death: set for a dead letter.
+        reply_to: this process's reply queue. The message's own `reply_to` wins.
     """
-    is_plain = burial is None and _optional_values(message) == _DEFAULTS
-    if is_plain and (plain := plainform.encode(message, put, reply_to)) is not None:
+    is_plain = death is None and _optional_values(message) == _DEFAULTS
+    if is_plain and (plain := fastpath.encode(message, put, reply_to)) is not None:
         return plain
     kept, original = _split(message)
     properties = {
@@ -154,33 +153,25 @@ def encode(message: Message, put: str, burial: Burial | None = None, *, reply_to
         "reply_to": reply_to,
     }
     properties |= {name: str(message.properties[name]) for name in _CARRIED if name in message.properties}
-    own = _own_headers(message, put, burial)
+    own = _own_headers(message, put, death)
     if original:
         own["dibs-original"] = original
-    data = fields.encode({**properties, "headers": {**kept, **own}})
+    data = codec.encode({**properties, "headers": {**kept, **own}})
     if len(data) > _FRAME_BYTES:
         headers = _fit(kept, own)
         text = "Headers do not fit into one AMQP frame; the largest are dropped. job=%r queue=%s headers=%r"
         _log.warning(text, message.id, message.queue, headers["dibs-left-out"])
-        return fields.encode({**properties, "headers": headers})
+        return codec.encode({**properties, "headers": headers})
     return data
 
 
 def decode(
     data: bytes, body: bytes, queue: str, *, redelivered: bool, make_id: Callable[[], str] = new_id
 ) -> Received:
-    """Return a message that came from the broker. Never fails, whoever wrote it.
-
-    Args:
-        data: its properties.
-        body: as it came.
-        queue: which one it is for.
-        redelivered: it was given out before.
-        make_id: gives an id to one that came without.
-    """
-    if (plain := plainform.decode(data)) is not None:
+    """Decode a delivery from its properties (`data`) and body. Never fails. `make_id` supplies a missing id."""
+    if (plain := fastpath.decode(data)) is not None:
         return _read_plain(plain, body, queue, redelivered=redelivered)
-    properties = fields.decode(data)
+    properties = codec.decode(data)
     table = properties.get("headers") or {}
     way = _OWN_QUEUE.search(str(table.get("x-first-death-queue")))
     headers, own = _read_headers(table, is_own_death=way is not None)
@@ -210,7 +201,7 @@ def decode(
         returns = 0  # RabbitMQ 4.3 omits `x-delivery-count` until a delivery has failed
     is_lease = way is not None and way[1] == "lease"
     if is_lease and returns is not None:
-        returns += 1  # out of the hands of a worker that was lost; what was counted before that is not known
+        returns += 1  # its worker was lost; the count before the lease is unknown
     return Received(message, marks, returns, redelivered or is_lease)
 
 
@@ -231,12 +222,7 @@ def _read_plain(plain: Plain, body: bytes, queue: str, *, redelivered: bool) -> 
 
 
 def without_history(message: Message, since: int) -> Message:
-    """Return the message as its sender made it: no runs, no errors, no marks of the broker. For a replay.
-
-    Args:
-        message: a dead one.
-        since: from when on it waits, in ms since 1970: not since it was handed over.
-    """
+    """Reset a dead message for a replay. It counts as waiting from `since`, in ms since 1970."""
     headers = {name: value for name, value in message.headers.items() if name in {"CC", "BCC"} or not _acts(name)}
     return msgspec.structs.replace(
         message,
@@ -257,7 +243,7 @@ def _acts(name: str) -> bool:
 
 
 def _split(message: Message) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the headers that can be published as they are, and what goes into `dibs-original`."""
+    """Return the headers that can be published unchanged, and the content of `dibs-original`."""
     kept: dict[str, Any] = {}
     acting: dict[str, Any] = {}
     for name, value in message.headers.items():
@@ -271,16 +257,16 @@ def _split(message: Message) -> tuple[dict[str, Any], dict[str, Any]]:
     return kept, original
 
 
-def _own_headers(message: Message, put: str, burial: Burial | None) -> dict[str, Any]:
+def _own_headers(message: Message, put: str, death: Death | None) -> dict[str, Any]:
     headers: dict[str, Any] = {"dibs-put": put}
-    if (enqueued := plainform.enqueued_header(message)) is not None:
+    if (enqueued := fastpath.enqueued_header(message)) is not None:
         headers["dibs-enqueued"] = enqueued
     for (header, _), value, default in zip(_OPTIONAL.values(), _optional_values(message), _DEFAULTS, strict=True):
         if value != default:
             headers[header] = _to_header(value, default)
-    if burial is not None:
-        headers |= {"dibs-reason": burial.reason, "dibs-error": burial.error}
-        said = {"dibs-died": burial.died, "dibs-worker": burial.worker}
+    if death is not None:
+        headers |= {"dibs-reason": death.reason, "dibs-error": death.error}
+        said = {"dibs-died": death.died, "dibs-worker": death.worker}
         headers |= {name: value for name, value in said.items() if value is not None}
     return headers
 
@@ -292,12 +278,12 @@ def _to_header(value: Any, default: Any) -> Any:
 
 
 def _fit(kept: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
-    """Return both without the largest of the sender's headers, naming them, so that all fit one frame.
+    """Merge the headers, dropping and listing the sender's largest so that all fit one frame.
 
-    Only a stranger's message that filled its frame gets here: dibs' headers and the original come on top.
+    Only another client's message can be this large.
     """
     headers = {**kept, **own}
-    sizes = {name: len(fields.encode({"headers": {name: value}})) for name, value in headers.items()}
+    sizes = {name: len(codec.encode({"headers": {name: value}})) for name, value in headers.items()}
     total, left_out = sum(sizes.values()), dict[str, None]()  # a set that keeps their order
     for name in sorted(sizes, key=lambda name: -sizes[name]):
         if total <= HEADER_BYTES:
@@ -310,10 +296,7 @@ def _fit(kept: dict[str, Any], own: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read_headers(headers: dict[str, Any], *, is_own_death: bool) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the sender's headers and dibs' own.
-
-    What a message is marked with on its way through a queue of dibs' own is nobody's business.
-    """
+    """Return the sender's headers and dibs' own. Drop the death headers added by delay and lease queues."""
     marks = {name: value for name, value in headers.items() if name in _CHECKS and _CHECKS[name](value)}
     kept = {
         name: value

@@ -6,7 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
-from dibs.brokers.rabbitmq.admin.move_reader import Haul
+from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
 
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.amqp.channel import Channel
@@ -26,23 +26,23 @@ class Endless:
 
 
 def test_who_fills_a_queue_keeps_no_mover_there() -> None:
-    haul = Haul(cast("Channel", Endless()), "a", 1)
-    haul._browser._on_message(
+    reader = MoveReader(cast("Channel", Endless()), "a", 1)
+    reader._browser._on_message(
         None, SimpleNamespace(delivery_tag=1, routing_key="a", redelivered=False), _NOTHING, b""
     )
-    batch = haul._next_batch()
-    haul.is_over = True
+    batch = reader._next_batch()
+    reader.is_over = True
 
-    asyncio.run(haul.let_go([arrival.tag for arrival in batch]))
+    asyncio.run(reader.let_go([arrival.tag for arrival in batch]))
 
-    assert haul._next_batch() == []
+    assert reader._next_batch() == []
 
 
 def test_what_was_asked_for_stands_before_what_came_by_itself_behind_it() -> None:
-    haul = Haul(cast("Channel", None), "a", 4)
+    reader = MoveReader(cast("Channel", None), "a", 4)
 
     for tag in (1, 3, 4, 2):  # who asked for 2 is woken when 3 and 4 have been read from the socket, too
         method = SimpleNamespace(delivery_tag=tag, routing_key="a", redelivered=False)
-        haul._browser._on_message(None, method, _NOTHING, b"")
+        reader._browser._on_message(None, method, _NOTHING, b"")
 
-    assert [arrival.tag for arrival in haul._next_batch()] == [1, 2, 3, 4]
+    assert [arrival.tag for arrival in reader._next_batch()] == [1, 2, 3, 4]
