@@ -411,5 +411,5 @@ def test_a_server_without_streams_does_all_but_the_ledger_and_a_worker_says_so_o
             first.result(timeout=20)
         with pytest.raises(LedgerUnavailable, match=r"dibs\.ledger"):
             stage.app.job(first.id).result(timeout=20)
-        assert worker.log.count("is not heeded here") == 1
+        assert worker.log.count("ignores pauses") == 1
         assert worker.log.count("No connection to RabbitMQ") <= 2  # each of its connections pays once for asking

@@ -55,7 +55,7 @@ def test_an_untrusted_certificate_is_explained(listener, tmp_path, monkeypatch, 
         until(lambda: "not answered yet" not in str(link.trouble))
 
         assert advice in str(link.trouble)
-        assert "Does the server run" not in str(link.trouble)
+        assert "server is running" not in str(link.trouble)
 
 
 @pytest.mark.parametrize("turns", range(20))

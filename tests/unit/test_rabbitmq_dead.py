@@ -147,7 +147,7 @@ def test_who_waits_too_long_for_another_one_is_told(world: RabbitWorld) -> None:
 
     letters = broker.each_dead("a")
     next(letters)
-    with pytest.raises(BrokerBusy, match="looking at the dead letters of 'a'"):
+    with pytest.raises(BrokerBusy, match="reading the dead letters of 'a'"):
         impatient.dead("a", limit=1)
     letters.close()
 

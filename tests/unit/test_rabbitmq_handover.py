@@ -270,7 +270,7 @@ def test_a_queue_of_strangers_is_used_as_it_is_with_a_warning(
 
     got = receive(broker.consume(["task_queue"], limit=2), 2)
     assert {delivery.message.body for delivery in got} == {b"1", b"2"}
-    warnings = [record.getMessage() for record in caplog.records if "another form" in record.getMessage()]
+    warnings = [record.getMessage() for record in caplog.records if "different arguments" in record.getMessage()]
     assert "x-queue-type" in warnings[0]
 
 
@@ -301,7 +301,7 @@ def test_who_may_not_declare_is_told_that_the_queue_is_missing(world: RabbitWorl
 
     broker.send([job("there")])
 
-    with pytest.raises(BrokerError, match=r"missing.*may not make"):
+    with pytest.raises(BrokerError, match=r"missing.*may not declare"):
         broker.send([job("missing")])
 
 

@@ -390,7 +390,7 @@ def test_a_file_that_can_not_be_used_is_made_anew_and_that_is_said(
         tell(again, [handed_over("1")])
         assert info(again, "1") is not None
 
-    assert "made anew" in caplog.text
+    assert "rebuilding" in caplog.text
     assert path.stat().st_mode & 0o777 == 0o600
 
 

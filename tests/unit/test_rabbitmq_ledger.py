@@ -667,7 +667,7 @@ def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
         assert is_settled(world)
 
     def lost() -> list[int]:
-        return [int(record.args[0]) for record in caplog.records if "takes records again" in record.msg]  # type: ignore[index, arg-type]
+        return [int(record.args[0]) for record in caplog.records if "accepts records again" in record.msg]  # type: ignore[index, arg-type]
 
     until(lambda: bool(lost()))
     (missing,) = lost()
@@ -748,7 +748,7 @@ def test_who_may_not_write_to_the_ledger_goes_on_without_one_with_one_warning(
 
     assert len(of_kind(world, Enqueued)) == 1
     warnings = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert sum("All else works" in text for text in warnings) == 1
+    assert sum("Grant the documented" in text for text in warnings) == 1
 
 
 def test_a_producer_and_a_worker_have_a_ledger_with_the_rights_that_the_guide_names(
@@ -782,7 +782,7 @@ def test_a_producer_and_a_worker_have_a_ledger_with_the_rights_that_the_guide_na
 
     assert {entry.id for entry in of_kind(world, Ended, 2)} == {delivery.message.id for delivery in got}
     assert message.id in {entry.id for entry in of_kind(world, Enqueued, 2)}
-    assert not [record for record in caplog.records if "All else works" in record.getMessage()]
+    assert not [record for record in caplog.records if "Grant the documented" in record.getMessage()]
 
 
 def test_an_operator_can_ask_and_steer_with_the_rights_that_the_guide_names(
@@ -811,7 +811,7 @@ def test_an_operator_can_ask_and_steer_with_the_rights_that_the_guide_names(
         operator.close()
 
     assert {entry.queue for entry in of_kind(world, Pause, stream="dibs.control")} == {"b"}
-    assert not [record for record in caplog.records if "All else works" in record.getMessage()]
+    assert not [record for record in caplog.records if "Grant the documented" in record.getMessage()]
 
 
 # Who waits, who asks

@@ -277,7 +277,7 @@ def test_what_the_server_deleted_before_it_was_read_is_told(
 
     assert last.id in ids(again)
     assert ledger_of(again).missed > 100
-    assert "were read: what happened then is missing" in caplog.text
+    assert "were read, so some job history is missing" in caplog.text
 
 
 def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> None:
@@ -332,7 +332,7 @@ def test_who_may_not_read_the_ledger_is_told_so_and_can_do_all_else(world: Rabbi
 
         with pytest.raises(LedgerUnavailable, match="does not let this user read the ledger"):
             broker.ledger.refresh()
-        with pytest.raises(LedgerUnavailable, match="Grant the right to read it"):
+        with pytest.raises(LedgerUnavailable, match="Grant the read permission"):
             broker.ledger.job(new_id())
         broker.queues()
         broker.close()
@@ -454,7 +454,7 @@ def test_a_database_that_is_no_index_is_refused_and_not_made_one(world: RabbitWo
         other.execute("CREATE TABLE precious (thing)")
     before = path.read_bytes()
 
-    with pytest.raises(LedgerUnavailable, match="another database stands there"):
+    with pytest.raises(LedgerUnavailable, match="is another database"):
         open_at(world, f"{world.url}?index={path}").ledger.refresh()
 
     assert path.read_bytes() == before

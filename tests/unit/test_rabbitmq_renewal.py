@@ -131,7 +131,7 @@ def test_what_was_renewed_and_lost_with_the_connection_is_held_again(
     relax(consumer)
 
     rabbit_node.eval('rabbit_networking:close_all_connections("by a test").')
-    until(lambda: any("is held again" in record.getMessage() for record in caplog.records))
+    until(lambda: any("was redelivered" in record.getMessage() for record in caplog.records))
 
     assert consumer.lost() == ()
     assert receive_nothing(consumer)

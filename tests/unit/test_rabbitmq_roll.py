@@ -198,7 +198,7 @@ def test_who_can_not_be_counted_says_so_and_does_not_answer(
 
         world.open().consume(["a"], limit=1).show(snapshot("host:1"))
 
-        until(lambda: "This worker can't be asked how it is" in caplog.text)
+        until(lambda: "This worker cannot report its status" in caplog.text)
         assert named(world.open()) == []
         channel.queue_delete(world.stored("dibs.roll.present"))
 
@@ -228,7 +228,7 @@ def test_during_an_alarm_nobody_is_waited_for_and_all_else_is_told(world: Rabbit
     until(lambda: named(broker) == ["host:1"])
 
     with rabbit_node.alarm():
-        with pytest.raises(BrokerBusy, match=r"low on memory\. So its workers can't be asked"):
+        with pytest.raises(BrokerBusy, match=r"low on memory\. Workers cannot be listed"):
             broker.ledger.workers()
         page = broker.ledger.jobs(JobSelection(), limit=10)
 

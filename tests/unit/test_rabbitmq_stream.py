@@ -201,7 +201,7 @@ def test_a_stream_that_is_deleted_under_its_reader_ends_it(stream: Stream) -> No
 def test_a_stream_that_does_not_exist_is_an_error_and_costs_others_nothing(stream: Stream) -> None:
     stream.write(b"here")
 
-    with pytest.raises(BrokerError, match="nothing of that name"):
+    with pytest.raises(BrokerError, match="no such queue"):
         stream.run(lambda connection: end_of(connection, "no such stream"))
 
     assert stream.read() == [(0, b"here")]

@@ -102,7 +102,7 @@ def test_only_new_work_queues_get_the_timeout_for_lost_nodes(world, caplog):
         new = topology.QUORUM | {"x-consumer-disconnected-timeout": 1000}
         for name, arguments in {"new": new, "new.dead": topology.QUORUM, "dibs.dead": topology.QUORUM}.items():
             channel.queue_declare(world.stored(name), durable=True, arguments=arguments)
-    assert "another form" not in caplog.text
+    assert "different arguments" not in caplog.text
 
 
 def test_a_delayed_job_does_not_wait_for_a_later_one_of_high_priority(world, monkeypatch):

@@ -374,8 +374,8 @@ def test_tags_are_read_on_the_fast_path_as_on_the_slow_one(monkeypatch):
     message = msgspec.structs.replace(a_job(), headers={"dibs-tags": {"order": "7", "ü": ""}})
     data = wire.encode(message, "0123-45")
     fast = wire.decode(data, b"", "q", redelivered=False)
-    assert plainform.decode(data).headers == message.headers
+    assert fastpath.decode(data).headers == message.headers
 
-    monkeypatch.setattr(plainform, "decode", lambda _: None)
+    monkeypatch.setattr(fastpath, "decode", lambda _: None)
 
     assert wire.decode(data, b"", "q", redelivered=False) == fast

@@ -89,7 +89,7 @@ class RabbitBroker:
         """The server's capabilities. Connects to read its version."""
         producer = self._producer()
         if self._capabilities is None:
-            version = producer.link.run(capabilities.version_of, self._timeout, "being asked for its version")
+            version = producer.link.run(capabilities.version_of, self._timeout, "reading the server version")
             self._capabilities = capabilities.of(version, has_ledger=self._has_ledger)
         return self._capabilities
 
@@ -147,7 +147,7 @@ class RabbitBroker:
         counts = producer.link.run(count, self._timeout, "counting messages")
         paused: frozenset[str] = frozenset()
         if self._has_ledger:
-            paused = producer.link.run(self._paused, self._timeout, "reading what is paused")
+            paused = producer.link.run(self._paused, self._timeout, "reading the paused queues")
         return [
             QueueInfo(
                 name=queue,
@@ -194,7 +194,7 @@ class RabbitBroker:
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""
         if state == "delayed":
-            raise UsageError("RabbitMQ can't purge delayed messages: those of all queues wait in the same places.")
+            raise UsageError("RabbitMQ can't purge delayed messages: all queues share the same delay queues.")
         count = self._purge(queue, self._names.stored(queue))
         self._record(Purged(queue, now_ms()))
         return count
@@ -218,7 +218,7 @@ class RabbitBroker:
         """The status and results of jobs. See `Broker.ledger`."""
         if not self._has_ledger:
             raise LedgerUnavailable(
-                f"{self.location} is used without a ledger (ledger=off): what becomes of jobs is recorded nowhere."
+                f"{self.location} is used without a ledger (ledger=off): job status and results are not recorded."
             )
         with self._own_lock():
             if self._open_ledger is None:
@@ -244,7 +244,7 @@ class RabbitBroker:
         not_asked = [f"the management API (policies, clock, consumer_timeout): {why_not}"] if told is None else []
         if streams and not server.is_fresh and server.missing_exchanges:
             missing = " and ".join(server.missing_exchanges)
-            not_asked.append(f"the workers, and what runs: no exchange {missing}; a worker makes it when it starts")
+            not_asked.append(f"workers and running jobs: no exchange {missing}; a starting worker declares it")
         return Facts(
             location=self.location,
             server=f"RabbitMQ {server.version}",
@@ -355,15 +355,15 @@ class RabbitBroker:
             limit = producer.body_bytes or self.capabilities.body_bytes
         if len(largest.body) > limit:
             raise MessageTooLarge(
-                f"Message {largest.id} has {len(largest.body)} bytes; {self.location} takes at most {limit}. "
-                "Store large payloads elsewhere, and send where they are."
+                f"Message {largest.id} has {len(largest.body)} bytes; {self.location} accepts at most {limit}. "
+                "Store large payloads elsewhere, and send a reference."
             )
 
     def _order(self, wanted: Sequence[Entry], doing: str) -> None:
         if not self._has_ledger:
             raise LedgerUnavailable(
-                f"{self.location} is used without a ledger (ledger=off): {doing} does not work, as workers "
-                "would not read of it."
+                f"{self.location} is used without a ledger (ledger=off): {doing} needs the ledger. "
+                "Remove ledger=off from the URL."
             )
         self._producer().order(wanted, self._timeout, doing)
 

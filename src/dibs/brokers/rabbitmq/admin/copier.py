@@ -61,7 +61,7 @@ class Copier:
         for exchange in ("", names.exchange):  # the default exchange needs no binding
             try:
                 if not await _can_publish(connection, exchange):
-                    raise BrokerBusy(f"{why} The server is low on memory or disk space and takes no messages now.")
+                    raise BrokerBusy(f"{why} The server is low on memory or disk space and blocks publishing.")
             except exceptions.ChannelClosedByBroker as error:
                 if error.reply_code not in {errors.ACCESS_REFUSED, errors.NOT_FOUND}:
                     raise

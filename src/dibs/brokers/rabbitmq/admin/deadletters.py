@@ -81,7 +81,7 @@ class DeadLetters:
     def _revoke(self, messages: Sequence[Message]) -> None:
         if self._control is not None:
             revoke = partial(self._control.revoke, messages=messages)
-            self._producer().link.run(revoke, self._timeout, "looking whether somebody wanted them cancelled")
+            self._producer().link.run(revoke, self._timeout, "checking for cancel requests")
 
     def drop(self, selection: Selection) -> int:
         """Delete the selected dead letters."""

@@ -184,8 +184,8 @@ class DeadScan(contextlib.AbstractContextManager["DeadScan"]):
                 return
             if asyncio.get_running_loop().time() > deadline:
                 raise BrokerBusy(
-                    f"Somebody else has been looking at the dead letters of {self._queue!r} at {self._link.location} "
-                    f"for {self._timeout:g} s. Try again when they are done: one at a time can."
+                    f"Another process has been reading the dead letters of {self._queue!r} at {self._link.location} "
+                    f"for {self._timeout:g} s. Only one can read them at a time. Try again later."
                 )
             await asyncio.sleep(_PAUSE)
 

@@ -64,8 +64,8 @@ class Diagnosis:
         """Return the facts. Raises a BrokerError if the server is unreachable or refuses the login."""
         link = Link(self._address, "doctor")
         try:
-            link.run(Channel.open, timeout, "being examined")
-            return link.run(self._look, _LONGEST, "being examined")
+            link.run(Channel.open, timeout, "running diagnostics")
+            return link.run(self._look, _LONGEST, "running diagnostics")
         finally:
             link.close()
 
@@ -282,4 +282,4 @@ async def _alarm(connection: Connection, exchange: str) -> str | None:
         async with asyncio.timeout(_ALARM_TIMEOUT):
             return await said
     except TimeoutError:
-        return f"it gave no answer within {_ALARM_TIMEOUT:g} s to a message"
+        return f"it did not confirm a message within {_ALARM_TIMEOUT:g} s"

@@ -205,7 +205,7 @@ class RabbitSource:
         except BrokerError as error:
             if errors.code_of(error.__cause__) == errors.LOCKED:
                 raise BrokerBusy(
-                    f"Somebody else is moving jobs from {self._link.location}. Wait until they are done."
+                    f"Another process is moving jobs from {self._link.location}. Wait until it has finished."
                 ) from error
             raise
         return True

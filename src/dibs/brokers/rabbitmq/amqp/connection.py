@@ -174,7 +174,7 @@ class Connection(AsyncioConnection):
         if self._transport is None:
             return
         self._terminate_stream(  # pyright: ignore[reportAttributeAccessIssue]
-            exceptions.ConnectionClosedByClient(0, "The server did not answer the goodbye")
+            exceptions.ConnectionClosedByClient(0, "The server did not answer the request to close")
         )
 
     def _adapter_connect_stream(self) -> None:

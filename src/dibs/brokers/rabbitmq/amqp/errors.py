@@ -53,10 +53,12 @@ def from_login(error: BaseException, location: str) -> BrokerError:
     if "is down" in text:  # a virtual host that is still starting is refused like one that does not exist
         return BrokerUnavailable(f"{location} is still starting its virtual host.")
     if "ACCESS_REFUSED" in text:
-        return AccessRefused(f"{location} refuses this user: unknown, wrong password, or not allowed from here.")
+        return AccessRefused(
+            f"{location} refuses this user. Check the user name, the password and the allowed hosts."
+        )
     # A connection limit is also NOT_ALLOWED, but is temporary.
     if limit := re.search(r"(node |user )?connection limit \(\d+\) is reached", text):
-        return BrokerUnavailable(f"{location} takes no more connections: {limit[0]}. Raise it, or end some.")
+        return BrokerUnavailable(f"{location} refuses the connection: {limit[0]}. Raise it or close others.")
     if "NOT_ALLOWED" in text:
         return AccessRefused(f"{location} refuses the virtual host: it does not exist, or this user may not use it.")
     if advice := _tls_advice(text):
@@ -66,8 +68,8 @@ def from_login(error: BaseException, location: str) -> BrokerError:
     if system := re.search(r"\(-?\d+, ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
         said = system[1]
     elif "timeout" in said.lower():
-        said = "no answer in time"
-    return BrokerUnavailable(f"{location} can't be reached: {said}. Does the server run there? Is the URL right?")
+        said = "timed out"
+    return BrokerUnavailable(f"{location} can't be reached: {said}. Check the URL and that the server is running.")
 
 
 def _tls_advice(text: str) -> str | None:
@@ -94,9 +96,9 @@ def from_channel(error: BaseException, location: str, doing: str) -> BrokerError
     if code == ACCESS_REFUSED:
         return AccessRefused(f"{location} does not allow {doing}: {text}. Grant this user the permission.")
     if is_down(error):  # a classic queue lives on one node of its cluster
-        return BrokerUnavailable(f"{location} can't serve {doing}: {text}. Start that node, or use quorum queues.")
+        return BrokerUnavailable(f"{location} failed while {doing}: {text}. Start that node or use quorum queues.")
     if code == NOT_FOUND:
-        return BrokerError(f"{location} has nothing of that name for {doing}: {text}.")
+        return BrokerError(f"{location} found no such queue or exchange while {doing}: {text}.")
     if code in {LOCKED, PRECONDITION_FAILED}:
         return QueueMismatch(f"{location} refuses {doing}: {text}.")
-    return BrokerUnavailable(f"{location} was lost while {doing}: {text}.")
+    return BrokerUnavailable(f"The connection to {location} was lost while {doing}: {text}.")

@@ -170,7 +170,7 @@ class Link:
             if self.trouble is not None:
                 raise self.trouble from error
             raise BrokerUnavailable(
-                f"{self.location} gave no answer within {round(timeout, 2):g} s while {doing}."
+                f"{self.location} did not answer within {round(timeout, 2):g} s while {doing}."
             ) from error
         except exceptions.AMQPError as error:
             raise errors.from_channel(error, self.location, doing) from error
@@ -257,7 +257,7 @@ class Link:
         self._failures += 1
         if self._failures == 1 and not isinstance(self.trouble, AccessRefused):
             with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the link
-                _log.warning("No connection to RabbitMQ; trying on. error=%s", self.trouble)
+                _log.warning("No connection to RabbitMQ; retrying. error=%s", self.trouble)
         if (rounds := self._failures - len(self._parameters)) >= 0:
             await asyncio.sleep(_BACKOFF.delay_after(rounds + 1))
 
@@ -285,8 +285,8 @@ def _check_threads() -> None:
     with contextlib.suppress(RuntimeError):
         asyncio.get_running_loop()
         raise UsageError(
-            "Under gevent's monkey.patch_all() a process can hand jobs over to RabbitMQ and cancel them, but not ask "
-            "what became of them, nor run any: that takes a second thread, and gevent's are all one. Use threads "
+            "Under gevent's monkey.patch_all() a process can enqueue and cancel jobs on RabbitMQ, but cannot "
+            "read their status or results, or run them. That needs a second real thread. Use threads "
             "instead of gevent, as with `gunicorn -k gthread`."
         )
 

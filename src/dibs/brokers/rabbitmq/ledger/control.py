@@ -41,7 +41,7 @@ _COSTLY_BACKOFF = Backoff(first=2.0, limit=600.0, jitter=False)
 _HEARD = 0.1
 
 #: The consequence of an unreadable stream, for the log.
-_UNHEEDED = "What is paused or cancelled is not heeded here"
+_UNHEEDED = "This process ignores pauses and cancellations"
 
 
 async def order(connection: Connection, streams: Streams, wanted: Collection[Entry]) -> None:
@@ -66,10 +66,10 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
             code, text = errors.code_of(error), errors.text_of(error)
             if code != errors.NOT_FOUND or is_declared:
                 raise LedgerUnavailable(
-                    f"Nothing can be cancelled, paused or resumed here: {text}. Allow this user to declare and write "
+                    f"Cannot cancel, pause or resume: {text}. Allow this user to declare and write "
                     f"to {streams.names.control}."
                 ) from error
-    raise LedgerUnavailable(f"{streams.names.control} leads to no stream, and can't be made to.")
+    raise LedgerUnavailable(f"The exchange {streams.names.control} is not bound to a stream. Check its bindings.")
 
 
 async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: int | None) -> int | None:  # noqa: A002

@@ -117,8 +117,8 @@ class Follower:
                 place, moved = reached, time.monotonic()
             elif time.monotonic() - moved > self._timeout:
                 raise LedgerUnavailable(
-                    f"The index of {self._name} at {self.path} has been at {reached} of {end} for "
-                    f"{self._timeout:g} s. Is its file system full, or who writes it stopped?"
+                    f"The index of {self._name} at {self.path} has been stuck at entry {reached} of {end} for "
+                    f"{self._timeout:g} s. Check for a full disk, or a stopped process that is writing it."
                 )
 
     def ask(self, question: Callable[[sqlite3.Connection], T]) -> T:
@@ -164,7 +164,7 @@ class Follower:
         if self._index is not None and end < (known := self._index.next):
             end = await self._explained(self._find_end(connection))  # something may have come since it was looked for
             if self._index is not None and end < known:
-                self._make_anew("it ends before what was read of it")
+                self._make_anew("the stream is shorter than the index")
         await self._follow(connection)  # even if there is nothing to read now, as others wait for what we write
         return end, self._place()
 
@@ -216,7 +216,7 @@ class Follower:
         with self._writing():
             is_ours = self._claim.take()
             if not is_ours and now - self._step[0] > _DEAD_AFTER:
-                _log.info("Who writes the index of the ledger takes no step; taking over. path=%s", self.path)
+                _log.info("The process that writes the ledger index is stalled; taking over. path=%s", self.path)
                 self._step = now, -1
                 is_ours = self._claim.usurp()
             if is_ours:
@@ -281,7 +281,7 @@ class Follower:
             return  # what was there before anybody looked
         self.missed += offset - expected
         _log.warning(
-            "The server deleted entries of the ledger before they were read: what happened then is missing. "
+            "The server deleted ledger entries before they were read, so some job history is missing. "
             "stream=%s missed=%d",
             self._name,
             offset - expected,
@@ -295,7 +295,7 @@ class Follower:
         except Overtaken:
             self._step_down()
         except _Changed:
-            self._make_anew("the stream is another one")
+            self._make_anew("the stream was replaced")
         except OSError as error:
             self._fail(error)
         except sqlite3.OperationalError as error:
@@ -314,12 +314,12 @@ class Follower:
 
     def _fail(self, error: Exception) -> None:
         self._trouble = LedgerUnavailable(
-            f"The index at {self.path} can't be written: {error}. Mend that, or add index=/another/path to the URL."
+            f"The index at {self.path} can't be written: {error}. Fix that, or add index=/another/path to the URL."
         )
         self._step_down()
 
     def _make_anew(self, reason: str) -> None:
-        _log.info("The index of the ledger is made anew. path=%s reason=%s", self.path, reason)
+        _log.info("Rebuilding the ledger index. path=%s reason=%s", self.path, reason)
         self._stop_reading()
         try:
             if self._index is not None:

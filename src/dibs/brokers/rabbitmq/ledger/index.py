@@ -137,7 +137,7 @@ class Index:
         except (sqlite3.DatabaseError, _Unusable) as error:
             if path.exists():
                 indexfile.refuse_other(path)
-                _log.info("The index of the ledger can't be used, and is made anew. path=%s error=%s", path, error)
+                _log.info("The ledger index is unusable; rebuilding it. path=%s error=%s", path, error)
             self.make_anew()
 
     def make_anew(self) -> None:

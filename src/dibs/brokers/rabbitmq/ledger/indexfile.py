@@ -46,7 +46,7 @@ def refuse_other(path: Path) -> None:
         with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
             names = {name for (name,) in connection.execute(_TABLES)}
         if names and "dibs_index" not in names:
-            raise FileExistsError(errno.EEXIST, "another database stands there", str(path))
+            raise FileExistsError(errno.EEXIST, "the file is another database", str(path))
 
 
 def connect(path: Path) -> sqlite3.Connection:

@@ -198,7 +198,7 @@ class Journal:
         if record.number:
             self._bytes -= len(record.body)
         if not self._lost:
-            _log.warning("The ledger takes nothing for so long that what happens now is missing in it.")
+            _log.warning("The ledger is not accepting records. Some job history will be missing.")
         self._lost += 1
         self._pass(record)
 
@@ -257,7 +257,7 @@ class Journal:
     def _miss(self, reason: str) -> None:
         """Do without a ledger, until the next connection."""
         self._is_missing = True
-        self._streams.tell("What becomes of jobs is not recorded here", reason)
+        self._streams.tell("Job status and results are not recorded by this process", reason)
         self._take_back()
         missed, self._waiting = self._waiting, deque()
         self._bytes = 0
@@ -268,7 +268,7 @@ class Journal:
     def _answer(self, record: Record, state: PublishState) -> None:
         if state == PublishState.RETURNED:
             self._waiting.append(record)
-            self._recover("it leads to no stream")
+            self._recover("the exchange is not bound to a stream")
         elif state == PublishState.REFUSED:  # the stream has no leader now
             self._waiting.append(record)
             asyncio.get_running_loop().call_later(_PAUSE, self._flush)
@@ -276,7 +276,7 @@ class Journal:
             self._declares = self._crashes = 0
             self._bytes -= len(record.body)
             if self._lost:
-                _log.warning("The ledger takes records again. lost=%d", self._lost)
+                _log.warning("The ledger accepts records again. lost=%d", self._lost)
                 self._lost = 0
             self._pass(record)
 

@@ -82,7 +82,7 @@ class Notifier:
         if errors.code_of(reason) == errors.ACCESS_REFUSED:
             self._is_refused = True
             _log.warning(
-                "Processes that wait for results are not told, or late: this user may not write to %s. error=%s",
+                "Results reach waiting processes late or never. Allow this user to write to %s. error=%s",
                 self._exchange,
                 errors.text_of(reason),
             )

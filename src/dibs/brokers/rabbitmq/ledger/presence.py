@@ -65,7 +65,7 @@ class Presence:
                 await self._make_way_back(connection)
         except exceptions.AMQPError as error:
             if connection.is_open:
-                self._streams.tell("This worker can't be asked how it is", errors.text_of(error))
+                self._streams.tell("This worker cannot report its status", errors.text_of(error))
 
     async def _be_counted(self, connection: Connection) -> None:
         """Start consuming the shared queue. Raises AMQPError if that is refused or the connection is lost."""
@@ -98,7 +98,7 @@ class Presence:
         if not tried.done():
             tried.set_exception(error)
         elif connection.is_open:
-            self._streams.tell("This worker is not counted among those that answer", errors.text_of(error))
+            self._streams.tell("This worker may be missing from lists of workers", errors.text_of(error))
 
     async def _consume_nothing(self, connection: Connection, ended: asyncio.Future[Exception | None]) -> None:
         channel = await Channel.open(connection)

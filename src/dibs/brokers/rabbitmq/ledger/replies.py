@@ -121,7 +121,7 @@ class Replies:
         It raises BrokerBusy during an alarm, and a BrokerError if the request fails.
         """
         call = self._link.begin(self._call_roll_unless_blocked)
-        return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "asking the workers how they are")
+        return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "listing the workers")
 
     def close(self) -> None:
         """Disconnect, and fail the waiting futures."""
@@ -251,7 +251,7 @@ class Replies:
 
     def _block(self, reason: str) -> None:
         self._alarm = BrokerBusy(
-            f"{self._link.location} takes no messages: it is {reason}. So its workers can't be asked."
+            f"{self._link.location} blocks publishing: it is {reason}. Workers cannot be listed until that is fixed."
         )
         self._is_blocked.set()
 

@@ -87,7 +87,7 @@ class Streams:
         """
         if not self.may_declare:
             raise LedgerUnavailable(
-                f"{self.names.ledger} does not exist, and this app may not make it (declare=False)"
+                f"{self.names.ledger} does not exist, and this app may not declare it (declare=False)"
             )
         async with self.turn():
             for name, arguments in self.arguments().items():
@@ -107,7 +107,7 @@ class Streams:
         if missing not in self._told:
             level = logging.INFO if self._told else logging.WARNING  # most have one cause, and one warning will do
             self._told.add(missing)
-            text = "%s. All else works. Allow this user what the guide to RabbitMQ says, or add ledger=off. error=%s"
+            text = "%s. Jobs still run. Grant the documented permissions, or add ledger=off to the URL. error=%s"
             _log.log(level, text, missing, reason)
 
 
@@ -144,5 +144,5 @@ def refusal(location: str, name: str, error: BaseException) -> LedgerUnavailable
     """Return the error for a ledger that cannot be read."""
     return LedgerUnavailable(
         f"{location} does not let this user read the ledger {name}: {errors.text_of(error)}. Everything else works. "
-        f"Grant the right to read it; it takes RabbitMQ 3.9 or later with streams enabled."
+        f"Grant the read permission. The ledger needs RabbitMQ 3.9 or later with streams enabled."
     )

@@ -123,11 +123,11 @@ class PublishBatch:
             return HandoverUncertain(
                 f"{location} did not confirm {len(missing)} of {len(self.envelopes)} messages"
                 f"{f': {why}' if why else f' within {timeout:g} s.'} They may or may not be stored; "
-                "hand them over again with the same ids.",
+                "enqueue them again with the same ids.",
                 ids=[self.envelopes[index].id for index in missing],
             )
         if why is None:
-            return BrokerBusy(f"{location} took none of {len(missing)} messages within {timeout:g} s.")
+            return BrokerBusy(f"{location} accepted none of {len(missing)} messages within {timeout:g} s.")
         return why
 
 
@@ -147,8 +147,8 @@ def batch_of(messages: Sequence[Message], names: Names, *, reply_to: str | None 
         if message.due is not None and (steps := steps_until(message.due)):
             if steps.bit_length() > LEVELS:
                 raise BadOption(
-                    f"Job {message.id} is due {steps * DELAY_STEP / 86400:.0f} days from now; RabbitMQ is used for "
-                    f"delays of up to {LONGEST_DELAY / 86400:.0f}."
+                    f"Job {message.id} is due {steps * DELAY_STEP / 86400:.0f} days from now; RabbitMQ supports "
+                    f"delays of up to {LONGEST_DELAY / 86400:.0f} days."
                 )
             # It is addressed when it is published.
             later[index] = Delay(names, message.queue, message.due, steps, message.priority >= HIGH_PRIORITY)

@@ -56,7 +56,7 @@ class RabbitConsumer:
             error = self._mailbox.error or receiver.link.trouble
             self.close()
             raise error or BrokerUnavailable(
-                f"{receiver.link.location} gave no answer within {handover_timeout:g} s."
+                f"{receiver.link.location} did not answer within {handover_timeout:g} s."
             )
 
     def fileno(self) -> int:
@@ -161,7 +161,7 @@ class RabbitConsumer:
         if receiver.link.trouble is None:
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
             self._finish(patience or (lambda: math.inf))
-            self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "giving deliveries back")
+            self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
         receiver.link.close()
         self._mailbox.close()
 

@@ -118,7 +118,7 @@ class OutcomeWriter:
         if not self._is_stuck:
             self._is_stuck = True
             _log.warning(
-                "The ledger has not confirmed what came of jobs for %.0f s; they are let go of without it.",
+                "The ledger has not confirmed outcomes for %.0f s; jobs are acknowledged without it.",
                 _PATIENCE,
             )
         self._let_go(holds)

@@ -160,7 +160,7 @@ class Producer:
         """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
         self.flush_ledger()
         self.link.close()
-        closed = BrokerUnavailable(f"The connection to {self.link.location} was closed meanwhile.")
+        closed = BrokerUnavailable(f"The connection to {self.link.location} was closed while publishing.")
         self._inbox.refuse(closed)
         for batch in tuple(self._batches.values()):  # the I/O thread has ended
             batch.error = closed
@@ -182,7 +182,7 @@ class Producer:
         batch.on_over = on_over
         largest = max(len(envelope.body) for envelope in batch.envelopes)
         if self.body_bytes is not None and largest > self.body_bytes:  # it would close the shared channel
-            text = f"{self.link.location} takes at most {self.body_bytes} bytes; a message has {largest}."
+            text = f"{self.link.location} accepts at most {self.body_bytes} bytes; a message has {largest}."
             self._fail(batch, MessageTooLarge(text))
             return
         self._batches[batch.nonce] = batch
@@ -291,7 +291,7 @@ class Producer:
             batch.trouble = BrokerError(text)
             # Delay levels that an older version of dibs declared have no queues for high priorities.
             if not self.topology.may_declare and not batch.use_normal_levels():
-                self._fail(batch, BrokerError(f"{text} This user may not make it (declare=False)."))
+                self._fail(batch, BrokerError(f"{text} This app may not declare it (declare=False)."))
                 return
             self.topology.forget(batch.queues)
             if self.topology.may_declare:
@@ -390,7 +390,7 @@ class Producer:
 
     def _block(self, reason: str) -> None:
         self._alarm = BrokerBusy(
-            f"{self.link.location} takes no messages: it is {reason}. Free some of it; all goes on by itself then."
+            f"{self.link.location} blocks publishing: it is {reason}. Publishing resumes once you free some."
         )
         self.journal.block()
 

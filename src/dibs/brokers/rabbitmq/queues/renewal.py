@@ -80,7 +80,7 @@ class Renewal:
         """Watch the deliveries of this connection."""
         if self._connection is None and _is_old(connection):
             _log.info(
-                "This RabbitMQ takes jobs away that run longer than its consumer_timeout, so they are renewed every "
+                "This RabbitMQ requeues jobs that run longer than its consumer_timeout, so they are renewed every "
                 "%.0f min. consumer_timeout = 31536000000 in its rabbitmq.conf lifts the limit. broker=%s",
                 self.interval / 60,
                 self._location,
@@ -184,7 +184,7 @@ class Renewal:
             _log.info("The hold on long jobs is renewed. jobs=%s", ",".join(message.id for _, message in due))
         else:
             trouble = batch.error or batch.trouble or f"{count} of {len(due)} copies arrived in time"
-            _log.warning("The hold on long jobs can't be renewed; trying on. error=%s", trouble)
+            _log.warning("The hold on long jobs can't be renewed; retrying. error=%s", trouble)
         self._settlement.close_if_done(session)
 
     async def _declare(self, channel: Channel, queue: str) -> None:

@@ -128,7 +128,7 @@ class Settlement:
         elif hold.is_over:
             self._end([hold])
         elif is_lost:
-            _log.info("A job that was lost has come back and is held again. job=%s queue=%s", key[1], key[0])
+            _log.info("A running job was redelivered to this worker and continues. job=%s queue=%s", key[1], key[0])
             self._mailbox.mark_redelivered(hold)
         return True
 

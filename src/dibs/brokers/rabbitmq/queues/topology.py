@@ -276,7 +276,7 @@ class Topology:
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code != errors.ACCESS_REFUSED:
                 raise
-            _log.warning("Dead letters have no place yet, and this user may not make one. error=%s", error.reply_text)
+            _log.warning("This user may not declare the dead-letter queue. error=%s", error.reply_text)
 
     async def _declare_or_adopt(self, connection: Connection, name: str, arguments: dict[str, Any]) -> bool:
         """Declare a queue. If it exists with other arguments, leave it unchanged and return False."""
@@ -288,9 +288,9 @@ class Topology:
             if _DISCONNECTED in arguments and _DISCONNECTED in error.reply_text:
                 return await self._declare_or_adopt(connection, name, QUORUM)
             if re.search(r"current is (the value )?'stream'", error.reply_text):
-                raise QueueMismatch(f"Queue {name!r} is a stream, which jobs can't be taken from.") from error
+                raise QueueMismatch(f"Queue {name!r} is a stream, not a work queue. Use another name.") from error
             _log.warning(
-                "A queue exists in another form than dibs gives it, and is used as it is. queue=%s difference=%s",
+                "A queue exists with different arguments and is used as it is. queue=%s difference=%s",
                 name,
                 error.reply_text,
             )
