@@ -14,8 +14,8 @@ from dibs.errors import BadOption
 
 CatchUp = Literal["last", "none", "all"]
 
-_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-_MILLISECOND = dt.timedelta(milliseconds=1)
+EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+MILLISECOND = dt.timedelta(milliseconds=1)
 _SHORTEST, _LONGEST = dt.timedelta(seconds=1), dt.timedelta(days=36_525)
 
 
@@ -164,7 +164,7 @@ class Every(Rule):
         return self._interval
 
     def _after(self, moment: dt.datetime) -> dt.datetime:
-        return _EPOCH + ((moment - _EPOCH) // self._interval + 1) * self._interval
+        return EPOCH + ((moment - EPOCH) // self._interval + 1) * self._interval
 
     def _format_arguments(self) -> str:
         for unit in ("days", "hours", "minutes", "seconds"):
@@ -185,4 +185,4 @@ def _make_interval(**units: float) -> dt.timedelta:
             f"Every({given}): the interval must be given in numbers, from 1 second to 100 years. "
             "Example: Every(minutes=5)"
         )
-    return round(interval / _MILLISECOND) * _MILLISECOND  # times are stored in milliseconds
+    return round(interval / MILLISECOND) * MILLISECOND  # times are stored in milliseconds

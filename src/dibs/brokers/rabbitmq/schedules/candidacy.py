@@ -1,0 +1,142 @@
+"""A worker's membership in the log, and its candidacy for owner. Only the owner and burst workers read the log."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from contextlib import closing, suppress
+from typing import Any
+
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
+from dibs.brokers.rabbitmq.ledger import control
+from dibs.brokers.rabbitmq.ledger.entries import InUse
+from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rabbitmq.schedules import topology
+from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, new_token, publish
+from dibs.brokers.rabbitmq.schedules.outbox import Outbox
+from dibs.brokers.rabbitmq.schedules.owner import Owner
+from dibs.brokers.rabbitmq.schedules.state import Joined, Left
+from dibs.brokers.rabbitmq.schedules.tracker import Tracker
+from dibs.errors import DibsError, LedgerUnavailable
+from dibs.schedules.members import Member
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: Seconds between two ballots of the owner. Holding one for long would reach the server's consumer timeout.
+_RENEW_EVERY = 15.0
+#: Seconds after which a step that the server does not finish is tried again on a new connection.
+_STEP_TIMEOUT = 60.0
+#: Seconds that leaving may delay a worker's stop, and between two checks of a burst worker.
+_LEAVE_TIMEOUT, _BURST_POLL = 2.0, 0.02
+
+
+class Candidacy:
+    """Runs on its own connection and thread until `close`."""
+
+    def __init__(self, receiver: Receiver, member: Member) -> None:
+        #: The worker has left. A burst worker also gives up if it lacks a permission or a queue.
+        self.is_over = False
+        self._receiver = receiver
+        self._names = receiver.topology.names
+        self._member = member
+        self._token = ""
+        self._link = Candidate(receiver.address, "schedules", self._serve)
+
+    def close(self) -> None:
+        """Leave. If the server does not answer, the owner notices the closed connection."""
+        was_over, self.is_over = self.is_over, True
+        if not was_over and self._link.trouble is None:
+            with suppress(DibsError):
+                self._link.run(lambda each: announce(each, self._names, Left(self._token)), _LEAVE_TIMEOUT, "leaving")
+        self._link.close()
+
+    async def _serve(self, connection: Connection) -> None:
+        if not self.is_over:
+            try:
+                await self._take_part(connection)
+            except (exceptions.ChannelClosedByBroker, LedgerUnavailable) as error:
+                self.is_over |= self._member.is_burst and not errors.is_down(error)
+                raise
+            self.is_over |= self._member.is_burst
+        if self.is_over:  # returning would reconnect
+            await connection.ended.wait()
+
+    async def _take_part(self, connection: Connection) -> None:
+        """Return when this worker is no longer a member."""
+        receiver, token = self._receiver, new_token()
+        self._token = token
+        async with asyncio.timeout(_STEP_TIMEOUT):
+            await self._prepare(connection)
+            outbox = await Outbox.open(connection, receiver.topology.copy(), has_ledger=receiver.has_ledger)
+            ballots = _Ballots(outbox.channel, self._names)
+            await topology.declare_member(outbox.channel, self._names, token)
+            await subscribe(outbox.channel, topology.election_name(self._names), ballots.receive)
+            await announce(connection, self._names, Joined(token, self._member))
+            await ballots.cast()
+        if not self._member.is_burst:
+            await ballots.received.wait()
+        async with asyncio.timeout(_STEP_TIMEOUT):
+            log = await ScheduleLog.open(connection, self._names)
+            await log.append([Left("")])  # reading it back proves that the log is read up to this worker's entry
+        while token in log.state.members and not ballots.received.is_set():
+            log.check()
+            await asyncio.sleep(_BURST_POLL)
+        if token in log.state.members:
+            _log.info("This worker now enqueues the ticks of schedules. worker=%s", receiver.worker)
+            with closing(Tracker(log, receiver.address, outbox.topology, receiver.streams)) as tracker:
+                await _first_of(Owner(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
+
+    async def _prepare(self, connection: Connection) -> None:
+        """Declare the queues, and tell the workers that declare no schedule."""
+        receiver = self._receiver
+        if receiver.topology.may_declare:
+            await topology.declare(connection, self._names)
+        if receiver.streams and receiver.control and topology.FEATURE not in receiver.control.features:
+            await control.order(connection, receiver.streams, [InUse(topology.FEATURE)])
+
+
+class _Ballots:
+    """The messages of the election's queue. The owner holds the newest, which tells its successor to take over."""
+
+    def __init__(self, channel: Channel, names: Names) -> None:
+        self.received = asyncio.Event()
+        self._channel = channel
+        self._names = names
+        self._held = 0
+
+    def receive(self, tag: int, _header: bytes, _body: bytes) -> None:
+        if self._held:
+            self._channel.acknowledge(0, [self._held])
+        self._held = tag
+        self.received.set()
+
+    async def cast(self) -> None:
+        await publish(self._channel.connection, [envelope_to(self._names, topology.election_name(self._names))])
+
+    async def renew(self) -> None:
+        """Raise TimeoutError if a ballot does not arrive: a partition can replace an owner without telling it."""
+        while True:
+            await asyncio.sleep(_RENEW_EVERY)
+            self.received.clear()
+            async with asyncio.timeout(_STEP_TIMEOUT):
+                await self.cast()
+                await self.received.wait()
+
+
+async def _first_of(*coroutines: Coroutine[Any, Any, None]) -> None:
+    """Run coroutines until one returns or raises."""
+    tasks = [asyncio.create_task(each) for each in coroutines]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,135 @@
+"""The owner's loop: it follows the workers' declarations, decides the due ticks, and logs what happens to them."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
+from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, envelope_to
+from dibs.brokers.rabbitmq.schedules.outbox import Outbox
+from dibs.brokers.rabbitmq.schedules.state import Elected, Event, Left
+from dibs.brokers.rabbitmq.schedules.topology import member_name
+from dibs.brokers.rabbitmq.schedules.tracker import Tracker
+from dibs.brokers.schedules import log_refusal
+from dibs.model.message import now_ms
+from dibs.schedules.members import Member, reconcile, up_since
+from dibs.schedules.planning import plan
+from dibs.schedules.records import Record
+
+#: The longest sleep in seconds, after which the owner notices a jump of the clock.
+_POLL = 1.0
+#: Seconds between two checks of the workers, and for which a missing worker may still reconnect.
+_PING_EVERY, _RECONNECT_GRACE = 2.0, 10.0
+#: Seconds after which a turn that the server does not answer ends the term.
+_TURN_TIMEOUT = 60.0
+#: Schedules per turn.
+_BATCH = 1000
+
+
+class Owner:
+    """One term of one worker."""
+
+    def __init__(self, token: str, log: ScheduleLog, outbox: Outbox, tracker: Tracker) -> None:
+        self._token = token
+        self._log = log
+        self._state = log.state
+        self._outbox = outbox
+        self._tracker = tracker
+        self._present: dict[str, Member] = {}
+        #: The monotonic time at which each missing worker was noticed.
+        self._absent: dict[str, float] = {}
+        self._next_ping = 0.0
+        #: No schedule is due while the clock is in this range, so an idle owner never scans them.
+        self._idle_from, self._idle_until = 0, 0.0
+        #: Due ticks wait for the next turn, or for the search for a job.
+        self._is_behind = False
+        #: Due ticks wait for a failing queue.
+        self._is_blocked = False
+        log.on_record = self._narrow_idle_range
+        outbox.on_answers = log.news.set
+
+    async def run(self) -> None:
+        """Work until this worker has left. Raises if it can no longer be the owner."""
+        async with asyncio.timeout(_TURN_TIMEOUT):
+            await self._log.append([Elected(self._token)])
+        while self._token in self._state.members:
+            self._log.check()
+            self._log.news.clear()
+            async with asyncio.timeout(_TURN_TIMEOUT):
+                await self._turn()
+            wait = (self._idle_until - now_ms()) / 1000
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(wait, _POLL)):
+                    await self._log.news.wait()
+
+    async def _turn(self) -> None:
+        await self._tracker.follow()
+        await self._append([*self._outbox.take_events(self._state), *self._tracker.take_events()])
+        await self._follow_members()
+        if due := self._find_due(now_ms()):
+            offset, now, members = await self._tracker.offset(), now_ms(), self._present.values()
+            await self._append([plan(each, now=now, up_since=up_since(each, members, now)) for each in due], offset)
+        if self._state.owner == self._token:
+            await self._outbox.send(self._state)
+        if not (self._is_behind or self._outbox.is_busy or self._tracker.has_doubts):
+            await self._append([Left(token) for token, member in self._present.items() if member.is_burst])
+
+    async def _append(self, events: Sequence[Event], ledger_offset: int = 0) -> None:
+        for error in await self._log.append(events, owner=self._token, ledger_offset=ledger_offset):
+            log_refusal(error)
+
+    async def _follow_members(self) -> None:
+        before = set(self._present), set(self._absent)
+        if self._state.members.keys() == before[0] | before[1] and time.monotonic() < self._next_ping:
+            return
+        await self._ping()
+        cutoff = time.monotonic() - _RECONNECT_GRACE
+        await self._append([Left(token) for token, since in self._absent.items() if since < cutoff])
+        members = self._state.members
+        self._absent = {token: since for token, since in self._absent.items() if token in members}
+        self._present = {token: member for token, member in members.items() if token not in self._absent}
+        if before != (set(self._present), set(self._absent)):
+            records, absent = self._state.records.values(), [members[token] for token in self._absent]
+            await self._append(list(reconcile(records, self._present.values(), now_ms(), absent=absent)))
+
+    async def _ping(self) -> None:
+        """Find the workers whose queues have disappeared with their connections."""
+        names = self._outbox.topology.names
+        if others := [token for token in self._state.members if token != self._token and token not in self._absent]:
+            pings = [envelope_to(names, member_name(names, token)) for token in others]
+            with suppress(TimeoutError):  # a queue on a node that has just died does not answer
+                async with asyncio.timeout(_PING_EVERY):
+                    for token, state in zip(
+                        others, await publish_confirmed(self._log.connection, pings), strict=True
+                    ):
+                        if state == PublishState.RETURNED:
+                            self._absent[token] = time.monotonic()
+        self._next_ping = time.monotonic() + _PING_EVERY
+
+    def _find_due(self, now: int) -> list[Record]:
+        """Return the schedules to plan. Those that cannot get a job at the moment catch up later."""
+        if self._idle_from <= now < self._idle_until and not (self._is_behind or self._is_blocked):
+            return []
+        self._idle_from, self._idle_until = 0, math.inf
+        self._is_behind = self._is_blocked = False
+        due = []
+        for record in self._state.records.values():
+            if not record.is_due(now):
+                self._narrow_idle_range(record)
+            elif record.queue in self._outbox.failing:
+                self._is_blocked = True
+            elif self._tracker.is_searching(record):
+                self._is_behind = True
+            else:
+                due.append(record)
+        self._is_behind |= len(due) > _BATCH
+        return sorted(due, key=lambda record: record.wake or math.inf)[:_BATCH]
+
+    def _narrow_idle_range(self, record: Record) -> None:
+        if record.is_active:
+            self._idle_from = max(self._idle_from, record.position.rewinds_before)
+            self._idle_until = min(self._idle_until, record.wake)

@@ -1,0 +1,108 @@
+"""Reads and changes schedules from any program, on the producer's connection."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp import errors
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.probe import exists
+from dibs.brokers.rabbitmq.ledger import control
+from dibs.brokers.rabbitmq.ledger.entries import InUse
+from dibs.brokers.rabbitmq.ledger.reader import end_of
+from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.brokers.rabbitmq.schedules import topology
+from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
+from dibs.brokers.schedules import check_overlap
+from dibs.errors import BrokerUnavailable
+from dibs.schedules.changes import Change, Put, Ran, Restore, apply
+from dibs.schedules.records import Record
+
+_T = TypeVar("_T")
+
+#: Seconds before the log is opened again. RabbitMQ 3.10 closes a connection that uses a stream during its creation.
+_PAUSE = 0.2
+
+
+class RabbitSchedules:
+    """See `ScheduleStore`. After its first use, it follows the log for as long as the connection lasts."""
+
+    def __init__(self, producer: Producer, streams: Streams | None, timeout: float) -> None:
+        """Connect to nothing yet. `streams` is None with `ledger=off`."""
+        self.producer = producer
+        self._names = producer.topology.names
+        self._streams = streams
+        self._timeout = timeout
+        self._log: ScheduleLog | None = None
+        self._is_announced = False
+        self._opening = asyncio.Lock()
+
+    def read(self, name: str | None = None) -> list[Record]:
+        """Return all schedules, or the one with this name."""
+        return self._retry(partial(self._read, name))
+
+    def change(self, changes: Sequence[Change]) -> None:
+        """Append changes to the log."""
+        added = [each.definition for each in changes if isinstance(each, Put)]
+        added += [each.record.definition for each in changes if isinstance(each, Restore)]
+        if self._streams is None:
+            check_overlap(added)
+        if (log := self._retry(partial(self._open, creates=bool(added)))) is not None:
+            self.producer.link.run(lambda _: self._append(log, changes), self._timeout, "changing schedules")
+            return
+        for change in changes:
+            apply(dict[str, Record](), change)  # raises as for any unknown name
+
+    def _retry(self, read: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
+        deadline, left = time.monotonic() + self._timeout, self._timeout
+        while True:
+            try:
+                return self.producer.link.run(read, left, "reading schedules")
+            except BrokerUnavailable:
+                if (left := deadline - time.monotonic() - _PAUSE) <= 0:
+                    raise
+                time.sleep(_PAUSE)
+
+    async def _open(self, connection: Connection, *, creates: bool) -> ScheduleLog | None:
+        async with self._opening:
+            if self._log is not None and not self._log.is_open:
+                self._log, self._is_announced = None, False
+            is_first = creates and not self._is_announced
+            if is_first and self.producer.topology.may_declare:
+                await topology.declare(connection, self._names)
+            if self._log is None:
+                if not creates and not await exists(connection, topology.log_name(self._names)):
+                    return None
+                self._log = await ScheduleLog.open(connection, self._names)
+            if is_first and self._streams is not None and not self._log.state.members:
+                await control.order(connection, self._streams, [InUse(topology.FEATURE)])
+            self._is_announced |= creates
+            return self._log
+
+    async def _append(self, log: ScheduleLog, changes: Sequence[Change]) -> None:
+        offset = 0
+        if self._streams is not None and any(isinstance(change, Ran | Restore) for change in changes):
+            with suppress(exceptions.ChannelClosedByBroker):  # the owner then reads more of the ledger
+                offset = await end_of(log.connection, self._names.ledger)
+        if refusals := await log.append(changes, ledger_offset=offset):
+            raise refusals[0]
+
+    async def _read(self, name: str | None, connection: Connection) -> list[Record]:
+        try:
+            if (log := await self._open(connection, creates=False)) is None:
+                return []
+            await log.catch_up()
+        except exceptions.ChannelClosedByBroker as error:
+            if error.reply_code != errors.NOT_FOUND or errors.is_down(error):
+                raise
+            return []  # it has just been deleted
+        records = log.state.records
+        return list(records.values()) if name is None else list(filter(None, [records.get(name)]))

@@ -1,0 +1,98 @@
+"""Describes stored schedules for people, with the current state of their unfinished jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from dibs.brokers.contract import Broker
+from dibs.brokers.schedules import ending_of
+from dibs.errors import BadArguments, BadOption, BadTask, BrokerError
+from dibs.functions.function import Unreadable
+from dibs.ledger.life import JobInfo
+from dibs.model.message import Message
+from dibs.schedules.changes import Ended, summarize_error
+from dibs.schedules.info import ScheduleInfo, TickInfo
+from dibs.schedules.records import Record, Tick, to_moment
+from dibs.task import AnyTask
+
+
+def describe(broker: Broker | None, records: Sequence[Record], tasks: Mapping[str, AnyTask]) -> list[ScheduleInfo]:
+    """Describe schedules. Without a broker or access to its ledger, jobs appear as the workers last recorded them."""
+    if broker is not None and (ids := [job_id for record in records for job_id in _open_ids(record)]):
+        if not broker.capabilities.has_ledger:
+            records = [_without_outcomes(record) for record in records]
+        with suppress(BrokerError):
+            jobs, is_exact = broker.ledger.find(ids), broker.capabilities.is_ledger_exact
+            records = [_refresh(record, jobs, is_exact=is_exact) for record in records]
+    return [_describe(record, tasks) for record in records]
+
+
+def _without_outcomes(record: Record) -> Record:
+    for job_id in record.unfinished():
+        record = record.with_tick(job_id, status="enqueued")
+    return record
+
+
+def _open_ids(record: Record) -> list[str]:
+    """Return the jobs whose state can still change. The last one may be replayed."""
+    return record.unfinished() + [tick.job_id(record.name) for tick in record.ticks[-1:] if tick.status == "dead"]
+
+
+def _refresh(record: Record, jobs: Mapping[str, JobInfo], *, is_exact: bool) -> Record:
+    name = record.name
+    for job_id in _open_ids(record):
+        if job := jobs.get(job_id):
+            error = summarize_error(None, job.error) if job.error or job.attempt > 1 else None
+            unfinished = Ended(name, job_id, "running" if job.status == "running" else "waiting", 0, error)
+            record = (ending_of(name, job) or unfinished).change(record) or record
+        elif is_exact and job_id in record.unfinished():
+            record = Ended(name, job_id, "gone", 0).change(record) or record
+    return record
+
+
+def _describe(record: Record, tasks: Mapping[str, AnyTask]) -> ScheduleInfo:
+    definition, template = record.definition, record.definition.template
+    rule, next_at, rule_error = None, None, record.rule_error
+    try:
+        rule = definition.rule()
+        if not record.is_paused:
+            next_at = rule.after(to_moment(record.position.tick_after(rule, record.position.cursor) - 1))
+    except BadOption as error:
+        rule_error = str(error)
+    return ScheduleInfo(
+        name=record.name,
+        rule=rule,
+        zone="UTC" if isinstance(definition.times, int) else definition.times[1],
+        task=template.task or "",
+        queue=record.queue,
+        body=None if template.is_private else template.body,
+        delay=definition.delay / 1000,
+        is_declared=definition.is_declared,
+        is_paused=record.is_paused,
+        is_asleep=record.is_asleep,
+        created_at=to_moment(record.created),
+        next_at=next_at,
+        last_success_at=None if record.last_success is None else to_moment(record.last_success),
+        error=rule_error or record.job_error or _find_mismatch(template, tasks),
+        ticks=[_describe_tick(record.name, tick) for tick in reversed(record.ticks)],
+    )
+
+
+def _describe_tick(name: str, tick: Tick) -> TickInfo:
+    return TickInfo(
+        at=to_moment(tick.time),
+        status=tick.status,
+        job_id=None if tick.status in {"skipped", "missed"} else tick.job_id(name),
+        is_manual="@" not in tick.job_id(name),
+    )
+
+
+def _find_mismatch(template: Message, tasks: Mapping[str, AnyTask]) -> str | None:
+    """Report arguments that no longer fit before a tick fails. An unknown task may belong to another program."""
+    try:
+        if task := tasks.get(template.task or ""):
+            task.signature.decode(template.body)
+    except (BadArguments, BadTask, Unreadable) as error:
+        return summarize_error("bad-arguments", None if template.is_private else str(error))
+    return None

@@ -1,0 +1,224 @@
+"""Every change of a stored schedule, as a value.
+
+SQLite applies a change in a write transaction. On RabbitMQ, every reader of a log applies the same changes in the
+same order, so applying must not depend on a clock or on time zone data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.errors import BadName, BadOption, UnknownSchedule
+from dibs.model.message import Message
+from dibs.model.raised import raised_in
+from dibs.schedules.records import MAX_SCHEDULES, Definition, Position, Record, Tick, TickStatus, tick_id
+
+#: The number of ticks that a schedule remembers. As many older ones stay while their jobs are unfinished.
+HISTORY = 10
+_ERROR_CHARACTERS = 300
+
+
+class Table(Protocol):
+    """The schedules of one namespace by name. A dict is one."""
+
+    def get(self, name: str, /) -> Record | None: ...
+    def __setitem__(self, name: str, record: Record, /) -> None: ...
+    def __delitem__(self, name: str, /) -> None: ...
+    def __len__(self) -> int: ...
+
+
+class _Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    name: str
+
+
+class Put(_Change, frozen=True, tag="put"):
+    """Add a schedule or replace its definition."""
+
+    definition: Definition
+    at: int
+
+    def change(self, record: Record | None) -> Record:
+        """Keep the pause and the history, and the next time if the rule has the same times."""
+        new = self.definition
+        record = record or Record.new(new, self.at)
+        old = record.definition
+        if old.is_declared and not new.is_declared:
+            raise declared_error(self.name)
+        position = record.position if old.times == new.times else record.position.skip_to(self.at)
+        error = record.job_error if old.template == new.template else None
+        return _revise(record, definition=new, position=position, job_error=error, is_asleep=False)
+
+
+class Restore(_Change, frozen=True, tag="restore"):
+    """Add a schedule with its state. If it exists, add the pause and the ticks that are newer."""
+
+    record: Record
+
+    def change(self, record: Record | None) -> Record:
+        """Keep an existing definition."""
+        other = self.record
+        if record is None:
+            return _revise(other, is_asleep=other.definition.is_declared)
+        newer = max(record, other, key=lambda each: each.ticks[-1].time if each.ticks else -1)
+        is_same = newer.definition.times == record.definition.times
+        return _revise(
+            record,
+            position=newer.position if is_same else record.position.skip_to(newer.position.cursor),
+            is_paused=record.is_paused or other.is_paused,
+            ticks=newer.ticks,
+            last_success=newer.last_success or record.last_success or other.last_success,
+            job_error=newer.job_error,
+        )
+
+
+class Remove(_Change, frozen=True, tag="remove"):
+    """Delete a schedule. A declared one must be asleep."""
+
+    def change(self, record: Record | None) -> None:
+        """Return None, which deletes it."""
+        if record is None:
+            raise unknown_error(self.name)
+        if record.definition.is_declared and not record.is_asleep:
+            raise declared_error(self.name)
+
+
+class Pause(_Change, frozen=True, tag="pause"):
+    """Pause or resume a schedule."""
+
+    is_paused: bool
+    at: int
+
+    def change(self, record: Record | None) -> Record:
+        """Pass over the ticks of a pause that ends."""
+        if record is None:
+            raise unknown_error(self.name)
+        position = record.position.skip_to(self.at) if record.is_paused else record.position
+        return _revise(record, is_paused=self.is_paused, position=position)
+
+
+class Sleep(_Change, frozen=True, tag="sleep"):
+    """Stop or continue ticking. Unlike a pause, sleep counts as downtime."""
+
+    is_asleep: bool
+
+    def change(self, record: Record | None) -> Record | None:
+        """Keep the next time."""
+        return record and _revise(record, is_asleep=self.is_asleep)
+
+
+class Advance(_Change, frozen=True, tag="advance"):
+    """A worker's decision about the ticks that are due."""
+
+    revision: int
+    at: int
+    position: Position
+    wake: int
+    #: The ticks that get no job.
+    dropped: tuple[Tick, ...] = ()
+    #: The others, each with the distance to the following tick.
+    ticks: tuple[tuple[int, int], ...] = ()
+    rule_error: str | None = None
+
+    def change(self, record: Record | None) -> Record | None:
+        """Change nothing if the schedule has changed since the decision."""
+        if record is None or record.revision != self.revision:
+            return record
+        ticks = _trim((*record.ticks, *self.dropped, *(Tick(time, "waiting") for time, _ in self.ticks)))
+        return _revise(record, position=self.position, wake=self.wake, ticks=ticks, rule_error=self.rule_error)
+
+    def jobs(self, definition: Definition) -> list[Message]:
+        """Return the jobs to enqueue."""
+        return [
+            definition.make_job(tick_id(self.name, time), tick=time, distance=distance, now=self.at)
+            for time, distance in self.ticks
+        ]
+
+
+class Ran(_Change, frozen=True, tag="ran"):
+    """A job of the schedule is about to be enqueued by hand."""
+
+    job_id: str
+    at: int
+
+    def change(self, record: Record | None) -> Record | None:
+        """Add it to the history."""
+        return record and _revise(record, ticks=_trim((*record.ticks, Tick(self.at, "waiting", self.job_id))))
+
+
+class Ended(_Change, frozen=True, tag="ended"):
+    """A job of the schedule has ended."""
+
+    job_id: str
+    status: TickStatus
+    at: int
+    error: str | None = None
+
+    def change(self, record: Record | None) -> Record | None:
+        """Record the outcome, even if the tick is no longer in the history."""
+        if record is None:
+            return None
+        record = record.with_tick(self.job_id, status=self.status)
+        if self.status == "done":
+            return replace(record, last_success=self.at, job_error=None)
+        return replace(record, job_error=self.error or record.job_error)
+
+
+Change = Put | Restore | Remove | Pause | Sleep | Advance | Ran | Ended
+
+
+def apply(table: Table, change: Change) -> list[Message]:
+    """Apply a change, and return the jobs that the caller must enqueue with it.
+
+    Raises:
+        UsageError: the change is refused, and the table is unchanged.
+    """
+    before = table.get(change.name)
+    after = change.change(before)
+    if after is before:
+        return []
+    if after is None:
+        del table[change.name]
+        return []
+    if before is None:
+        check_count(change.name, len(table))
+    table[change.name] = after
+    return change.jobs(after.definition) if isinstance(change, Advance) else []
+
+
+def summarize_error(reason: str | None, error: str | None) -> str:
+    """Return one line about a failed job. Pass no error for a private job."""
+    text = ": ".join(part for part in (reason or "failed", *raised_in(error or "")) if part)
+    return " ".join(text.split())[:_ERROR_CHARACTERS]
+
+
+def check_count(name: str, existing: int) -> None:
+    """Raise `BadOption` if there is no room for another schedule."""
+    if existing >= MAX_SCHEDULES:
+        raise BadOption(
+            f"Cannot add schedule {name!r}: a namespace can have at most {MAX_SCHEDULES:,} schedules. Remove some, "
+            "or let one schedule enqueue the jobs of many."
+        )
+
+
+def declared_error(name: str) -> BadName:
+    """Return the error for replacing or removing a declared schedule."""
+    return BadName(f"Schedule {name!r} is declared in the code. Change or remove it there, or pause it.")
+
+
+def unknown_error(name: str) -> UnknownSchedule:
+    """Return the error for a name that no schedule has."""
+    return UnknownSchedule(f"No schedule {name!r}.")
+
+
+def _revise(record: Record, *, wake: int = 0, **fields: Any) -> Record:
+    return replace(record, revision=record.revision + 1, wake=wake, **fields)
+
+
+def _trim(ticks: Iterable[Tick]) -> tuple[Tick, ...]:
+    listed = list(ticks)
+    unfinished = [tick for tick in listed[:-HISTORY] if tick.status == "waiting"]
+    return (*unfinished[-HISTORY:], *listed[-HISTORY:])

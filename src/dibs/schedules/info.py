@@ -1,0 +1,54 @@
+"""A schedule and its last ticks, as `app.schedules` reports them."""
+
+from __future__ import annotations
+
+import datetime as dt
+
+import msgspec
+
+from dibs.schedules.records import TickStatus
+from dibs.schedules.rules import Cron, Every
+
+
+class TickInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """One tick of a schedule, or one call of `schedules.run`."""
+
+    #: The scheduled time, in UTC.
+    at: dt.datetime
+    #: "waiting", "running", "done", "dead" or "cancelled" for its job, or "gone" if that was purged or moved.
+    #: "skipped" if the previous job was unfinished. "missed" for the last of the ticks that catch-up left out.
+    #: "enqueued" with `ledger=off`, where outcomes are unknown.
+    status: TickStatus
+    #: None if the tick was skipped or missed.
+    job_id: str | None
+    is_manual: bool = False
+
+
+class ScheduleInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A schedule at one moment."""
+
+    name: str
+    #: None if this machine does not know the rule's time zone.
+    rule: Cron | Every | None
+    zone: str
+    task: str
+    queue: str
+    #: The arguments as JSON; None for a private task.
+    body: bytes | None
+    #: Seconds from each tick until its job is enqueued.
+    delay: float
+    #: False if it was added with `put`.
+    is_declared: bool
+    is_paused: bool
+    #: No worker that declares it consumes its queue. This is only updated while some worker runs.
+    is_asleep: bool
+    created_at: dt.datetime
+    #: The first tick that no worker has handled, in the rule's zone. It is in the past if the schedule is overdue.
+    #: None if the schedule is paused or `rule` is None.
+    next_at: dt.datetime | None
+    #: When one of its jobs was last done.
+    last_success_at: dt.datetime | None
+    #: Why the schedule is failing: its last job failed, or its rule or its arguments are no longer valid.
+    error: str | None
+    #: The last ten ticks, and older ones with unfinished jobs. Newest first.
+    ticks: list[TickInfo]

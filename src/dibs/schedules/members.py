@@ -1,0 +1,78 @@
+"""The workers that run schedules, and how the stored schedules follow their declarations."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+import msgspec
+
+from dibs.schedules.changes import Change, Put, Remove, Sleep
+from dibs.schedules.records import Definition, Record
+
+
+class Member(msgspec.Struct, frozen=True, kw_only=True):
+    """A worker of a version that knows schedules."""
+
+    #: In ms since 1970.
+    started: int
+    queues: tuple[str, ...]
+    #: Its declared schedules, from `pack`.
+    declared: bytes = b""
+    #: It only enqueues the ticks that are due at its start.
+    is_burst: bool = False
+
+
+def pack(definitions: Sequence[Definition]) -> bytes:
+    """Compress declarations, because every worker stores all of its own."""
+    return zlib.compress(msgspec.json.encode(definitions)) if definitions else b""
+
+
+def unpack(packed: bytes) -> list[Definition]:
+    """Reverse `pack`."""
+    return msgspec.json.decode(zlib.decompress(packed), type=list[Definition]) if packed else []
+
+
+def up_since(record: Record, members: Iterable[Member], now: int) -> int:
+    """Return since when one of these workers has been able to run the schedule."""
+    is_declared = record.definition.is_declared
+    starts = [each.started for each in members if not is_declared or record.queue in each.queues]
+    start = min(starts, default=now)
+    return start if start <= now else 0  # the clock was set back
+
+
+def reconcile(
+    records: Iterable[Record], present: Collection[Member], now: int, *, absent: Collection[Member] = ()
+) -> Iterator[Change]:
+    """Yield the changes that make the declared schedules follow the workers.
+
+    Args:
+        records: the stored schedules. Those that were added at run time may be left out.
+        present: the live workers, in the order in which they joined.
+        now: in ms since 1970.
+        absent: workers that may be reconnecting. Their schedules do not tick, but do not end or change either.
+    """
+    members = sorted([*absent, *present], key=lambda member: member.started)
+    catalogs = {packed: {each.name: each for each in unpack(packed)} for packed in {m.declared for m in members}}
+
+    def served_by(workers: Iterable[Member]) -> dict[str, Definition]:
+        kinds = dict.fromkeys((each.declared, each.queues) for each in reversed(list(workers)))
+        return {
+            name: definition
+            for packed, queues in reversed(kinds)
+            for name, definition in catalogs[packed].items()
+            if definition.template.queue in queues
+        }
+
+    wanted, awake = served_by(members), served_by(present)
+    stored = {record.name: record for record in records if record.definition.is_declared}
+    for name, record in stored.items():
+        if name not in awake and not record.is_asleep:
+            yield Sleep(name, is_asleep=True)
+        if name not in wanted and any(record.queue in each.queues for each in present):
+            consumers = [each for each in members if record.queue in each.queues]
+            if not any(name in catalogs[each.declared] for each in consumers):
+                yield Remove(name)
+    for name in awake:
+        if name not in stored or stored[name].is_asleep or stored[name].definition != wanted[name]:
+            yield Put(name, wanted[name], now)

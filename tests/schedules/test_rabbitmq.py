@@ -1,0 +1,229 @@
+"""The log, the owner and its crash points on RabbitMQ."""
+
+import re
+from contextlib import ExitStack
+
+import pika
+import pytest
+
+from dibs import BadOption, Every
+from dibs.brokers import connect
+from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, tracker
+from dibs.brokers.rabbitmq.schedules.state import Elected, State
+from dibs.ledger.snapshot import ExecutorInfo, Running
+from dibs.model.message import now_ms
+from dibs.schedules.planning import plan
+from tests.schedules.stage import history, on, snapshot, stage_fixture, stored  # noqa: F401
+from tests.waiting import receive, until
+from tests.workers import ROOT
+
+pytestmark = on("rabbitmq")
+
+MINUTELY, OVERLAPPING = Every(minutes=1), Every(minutes=1, overlap=True)
+FIRST, SECOND = "note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"
+
+
+@pytest.fixture
+def quick_search(monkeypatch):
+    monkeypatch.setattr(tracker, "_SEARCH_EVERY", 0.1)
+
+
+def state(app):
+    app.broker.schedules.read()
+    return app.broker.schedules._log.state
+
+
+def publish(world, queue, body, **properties):
+    with world.channel() as channel:
+        channel.confirm_delivery()
+        channel.basic_publish(world.stored("dibs"), world.stored(queue), body, pika.BasicProperties(**properties))
+
+
+def count_calls(monkeypatch, owner, name):
+    calls, original = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *arguments: calls.append(1) or original(*arguments))
+    return calls
+
+
+@pytest.mark.releases
+@pytest.mark.parametrize("copies", [[], ["dibs.schedules", "default"], ["dibs.schedules"]], ids=len)
+def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage, copies, request):
+    if len(copies) == 1:
+        request.getfixturevalue("quick_search")
+    app = stage.app()
+    app.schedules.put("note", MINUTELY, app.note.prepare())
+    stage.advance(minutes=1)
+    app.broker.schedules.change([plan(stored(app)["note"], now=now_ms(), up_since=0)])
+    for queue in copies:
+        publish(stage.world, queue, b"{}", message_id=FIRST, type="note", content_type="application/json")
+
+    stage.tick(app)
+    until(lambda: state(app).jobs[FIRST].stage == ("sent" if "default" in copies else "stored"))
+
+    assert stage.drain(app, 1) == [FIRST]
+    stage.tick(app)
+    assert (history(app), state(app).jobs, app.drain()) == (["00:01 done"], {}, [])
+
+
+def test_the_decisions_of_a_replaced_owner_do_not_count(stage, caplog):
+    app = stage.app(schedule=OVERLAPPING)
+    stage.start(app)
+    until(lambda: stored(app))
+
+    app.broker.schedules.change([Elected("behind a partition")])
+    stage.advance(minutes=1)
+
+    until(lambda: history(app))
+    assert stage.drain(app, 1) == [FIRST]
+    assert "Another worker has become the owner" in caplog.text
+
+
+def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(stage, monkeypatch):
+    monkeypatch.setattr(candidacy, "_RENEW_EVERY", 0.5)
+    app = stage.app(schedule=OVERLAPPING)
+    app.schedules.put("paused", MINUTELY, app.note.prepare())
+    app.schedules.pause("paused")
+    stage.start(app)
+    until(lambda: "note" in stored(app))
+
+    stage.world.restart()
+    stage.advance(minutes=1)
+    until(lambda: stored(app)["note"].ticks)
+    assert stored(app)["paused"].is_paused
+    with stage.world.channel() as channel:
+        until(lambda: state(app).jobs[FIRST].stage != "unsent")
+        channel.queue_delete(stage.world.stored("dibs.schedules"))
+    until(lambda: list(stored(app)) == ["note"])
+    stage.advance(minutes=1)
+
+    assert stage.drain(app, 2) == [FIRST, SECOND]
+
+
+def test_opening_the_log_reads_only_from_its_last_checkpoint_and_ignores_garbage(stage, monkeypatch):
+    monkeypatch.setattr(log, "_CHECKPOINT_EVERY", 20)
+    monkeypatch.setattr(log, "_PART_BYTES", 100)
+    monkeypatch.setattr(log, "_FIRST_WINDOW", 2)
+    app = stage.app()
+    app.schedules.put("first", MINUTELY, app.note.prepare())
+    for number in range(100):
+        app.schedules.put("second", MINUTELY, app.note.prepare(str(number)))
+    for garbage in (b"\xff", b"", b'["entry",[["later"]]]', b'["checkpoint","x",9999,0,1,"AAAA"]'):
+        publish(stage.world, "dibs.schedules", garbage)
+    expected = stored(app)
+    applied = count_calls(monkeypatch, State, "apply")
+
+    assert stored(stage.app()) == expected
+    assert len(expected) == 2
+    assert len(applied) <= 21
+
+
+def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeypatch):
+    monkeypatch.setattr(tracker, "_HELD_FOR", 0)
+    app = stage.app(schedule=MINUTELY)
+    consumer = stage.start(app).consumer
+    running = Running(id=FIRST, task="note", queue="default", attempt=1, since=0)
+    executor = ExecutorInfo(pid=1, started=0, memory_bytes=0, finished=0, state="ready", running=[running], held=1)
+    consumer.show(snapshot(["default"], executors=[executor]))
+    until(lambda: stored(app))
+    stage.advance(minutes=1)
+    assert len(receive(consumer, 1)) == 1
+
+    searches = count_calls(monkeypatch, tracker.Tracker, "_ask_workers")
+    until(lambda: len(searches) > tracker._MISSES + 1)
+    stage.advance(minutes=1)
+
+    until(lambda: history(app) == ["00:01 running", "00:02 skipped"])
+
+
+def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(stage, quick_search):
+    app, other = stage.app(), stage.app(queue="other")
+    app.schedules.put("note", MINUTELY, app.note.prepare())
+    stage.tick(other, minutes=1)
+    with stage.world.channel() as channel:
+        channel.queue_delete(stage.world.stored("default"))
+
+    stage.tick(other, minutes=1)
+
+    assert [tick.status for tick in stored(app)["note"].ticks] == ["gone", "waiting"]
+    assert stage.drain(app, 1) == [SECOND]
+
+
+def test_a_full_queue_delays_only_its_own_ticks(stage, monkeypatch, caplog):
+    monkeypatch.setattr(outbox, "_RETRY", 0.3)
+    with stage.world.channel() as channel:
+        arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
+        channel.queue_declare(stage.world.stored("full"), durable=True, arguments=arguments)
+    full, app = stage.app(queue="full"), stage.app()
+    filler = full.note.enqueue()
+    full.schedules.put("full", OVERLAPPING, full.note.prepare())
+    app.schedules.put("note", OVERLAPPING, app.note.prepare())
+    stage.start(app)
+
+    stage.advance(minutes=1)
+    until(lambda: "Ticks wait until their queue takes jobs" in caplog.text)
+    stage.advance(minutes=1)
+
+    assert stage.drain(app, 2) == [FIRST, SECOND]
+    assert stage.drain(full, 3) == [filler.id, FIRST.replace("note", "full"), SECOND.replace("note", "full")]
+
+
+def test_without_a_ledger_schedules_need_overlap(stage):
+    def make_app(**options):
+        return stage.app(connect(f"{stage.world.url}?ledger=off", namespace=stage.world.namespace), **options)
+
+    app = make_app()
+    with pytest.raises(BadOption, match="overlap=True"):
+        app.schedules.put("note", MINUTELY, app.note.prepare())
+    with pytest.raises(BadOption, match="overlap=True"):
+        stage.start(make_app(schedule=MINUTELY))
+    app.schedules.put("note", OVERLAPPING, app.note.prepare())
+
+    stage.tick(app, minutes=1)
+
+    assert stage.drain(app, 1) == [FIRST]
+    assert history(app) == ["00:01 enqueued"]
+    assert not stage.world.exists("dibs.control")
+
+
+def test_an_app_without_schedules_declares_nothing_for_them(stage):
+    app = stage.app()
+
+    stage.tick(app)
+
+    assert list(app.schedules) == []
+    assert not stage.world.exists("dibs.schedules")
+    assert not stage.world.exists("dibs.schedules.owner")
+
+
+def documented_permissions(world, *rows):
+    text, patterns = (ROOT / "docs/production/rabbitmq.md").read_text(), []
+    for row in rows:
+        cells = re.findall(r"`\^(.*?)\$`", re.search(rf"^\| {row} \|.*", text, re.MULTILINE)[0])
+        patterns.append([cell.replace(r"\|", "|").replace("QUEUES", "default") for cell in cells])
+    joined = [rf"^{world.namespace}\.({'|'.join(column)})$" for column in zip(*patterns, strict=True)]
+    return dict(zip(("configure", "write", "read"), joined, strict=True))
+
+
+@pytest.mark.releases
+def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search):
+    world, admin = stage.world, stage.app()
+    admin.schedules.put("setup", Every(days=1), admin.note.prepare())
+    stage.tick(admin)
+    with ExitStack() as users:
+        apps = []
+        for rows in (("Worker", "Worker with schedules"), ("Producer", "Reads or changes schedules")):
+            url = users.enter_context(rabbit_node.user(world.stored(rows[0]), **documented_permissions(world, *rows)))
+            apps.append(stage.app(connect(url, namespace=world.namespace, may_declare=False)))
+        users.callback(stage.close)
+        worker, web = apps
+
+        web.schedules.put("note", MINUTELY, web.note.prepare())
+        stage.start(worker)
+        stage.tick(worker, minutes=1)
+        admin.control.purge("default")
+        until(lambda: stored(web)["note"].ticks[0].status == "gone")
+        job = web.schedules.run("note")
+
+        assert [each.name for each in web.schedules] == ["note", "setup"]
+        assert stage.drain(worker, 1) == [job.id]
+        until(lambda: history(web) == ["00:01 gone", "00:01 done"])
