@@ -24,6 +24,7 @@ FLOORS = {
     "dibs.functions": 1,
     "dibs.ledger": 1,
     "dibs.brokers.contract": 1,
+    "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,
     "dibs.brokers.waitlist": 1,
     "dibs.moving.ends": 1,
@@ -54,7 +55,7 @@ FLOORS = {
     "dibs": 7,
 }
 #: The layers of the RabbitMQ broker, lowest first.
-RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "admin", "broker")
+RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "schedules", "admin", "broker")
 #: Who may import what comes from outside. What is not named here nobody imports.
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),

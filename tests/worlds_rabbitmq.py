@@ -108,6 +108,8 @@ class RabbitWorld:
                 names = Names(namespace)
                 for name in (*map(names.stored, queues), *map(names.dead, queues), names.ledger, names.control):
                     channel.queue_delete(name)
+                for name in (f"{names.exchange}.schedules", f"{names.exchange}.schedules.owner"):
+                    channel.queue_delete(name)
                 for name in (names.exchange, names.ledger, names.control, names.reply, names.roll):
                     channel.exchange_delete(name)
 

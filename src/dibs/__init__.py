@@ -2,6 +2,7 @@
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
+from dibs.client.schedules import Schedules
 from dibs.control import Control
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
@@ -31,6 +32,7 @@ from dibs.errors import (
     StoreUnusable,
     UnknownJob,
     UnknownQueue,
+    UnknownSchedule,
     UnknownTask,
     UsageError,
 )
@@ -56,6 +58,7 @@ from dibs.outcome import (
     RetryIn,
     Run,
 )
+from dibs.schedules.info import ScheduleInfo, TickInfo
 from dibs.schedules.rules import Cron, Every
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
@@ -113,14 +116,18 @@ __all__ = [
     "RetryIn",
     "Run",
     "RunInfo",
+    "ScheduleInfo",
+    "Schedules",
     "Snapshot",
     "StoreGone",
     "StoreUnusable",
     "Task",
     "TaskOptions",
+    "TickInfo",
     "Unique",
     "UnknownJob",
     "UnknownQueue",
+    "UnknownSchedule",
     "UnknownTask",
     "UsageError",
     "current_job",

@@ -15,6 +15,7 @@ from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker
 from dibs.client.gating import Gating, require_ledger
 from dibs.client.queues import Queues, QueueType
+from dibs.client.schedules import Schedules
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
 from dibs.current import IMPORT_WARNING, CurrentJob
@@ -34,6 +35,8 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.process.threads import in_thread
+from dibs.schedules.records import Definition
+from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import habits, notices
 from dibs.text.commands import command
@@ -101,6 +104,7 @@ class Dibs:
         self._queues = Queues()
         self._hooks = Hooks()
         self._gating = Gating()
+        self._schedules: dict[str, Callable[[], Definition]] = {}
         self._origins = Origins()
         self._origins.record()
         try:
@@ -127,6 +131,7 @@ class Dibs:
         tags: str | Sequence[str] = (),
         unique: bool | str | Sequence[str] | Unique | None = None,
         limit: Limit | None = None,
+        schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
     ) -> TaskDecorator: ...
     def task(
@@ -137,6 +142,7 @@ class Dibs:
         tags: str | Sequence[str] = (),
         unique: bool | str | Sequence[str] | Unique | None = None,
         limit: Limit | None = None,
+        schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Register a plain or `async` function as a task. Use it with or without parentheses.
@@ -149,6 +155,8 @@ class Dibs:
             unique: the parameter or parameters that form a key, True for all, or a `Unique`. Per key, one job runs
                 and at most one waits.
             limit: a `Limit` on the jobs that run at a time over all workers, or `limit.by("name")` for one per value.
+            schedule: a `Cron` or an `Every` at which workers enqueue the task, without arguments. The schedule has
+                the task's name.
             options: see `TaskOptions`. They win over the app's `defaults`.
 
         Raises:
@@ -169,6 +177,8 @@ class Dibs:
                 limit=limit,
                 enqueue=self._enqueue,
             )
+            if schedule is not None and task.name not in self._tasks:
+                self.schedules._declare_task(task, schedule)  # noqa: SLF001
             return self._register(task, is_named=name is not None)
 
         return register if function is None else register(function)
@@ -417,6 +427,11 @@ class Dibs:
         """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
         return Control(self)
 
+    @property
+    def schedules(self) -> Schedules:
+        """The periodic jobs: declare, add, pause, run, remove and list them."""
+        return Schedules(self, self._schedules)
+
     # What a worker asks
 
     @property
@@ -573,14 +588,16 @@ class Dibs:
     def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
         if messages:
             self._check(messages)
-            if self._connection.create_default() and IMPORT_WARNING.get() is None:  # a worker has its own warning
-                self._report_new_database()
+            self._create_default()
             return self._pass_on(messages, self.broker.send)
         return messages
 
     def _check(self, messages: Sequence[Message]) -> None:
         if (notify := IMPORT_WARNING.get()) is not None:
             notify()
+        self._check_messages(messages)
+
+    def _check_messages(self, messages: Sequence[Message]) -> None:
         self._queues.check(messages)
         for message in messages:
             if message.headers or message.properties:
@@ -597,7 +614,9 @@ class Dibs:
                 )
                 self._interactive.discard(name)
 
-    def _report_new_database(self) -> None:
+    def _create_default(self) -> None:
+        if not self._connection.create_default() or IMPORT_WARNING.get() is not None:  # a worker has its own warning
+            return
         functions = [task.function for task in self._tasks.values()]
         functions += [listener.function for listener in self._listeners.values()]
         app = find_app(self, [getattr(function, "__module__", "") for function in functions])

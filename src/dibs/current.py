@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from dibs.errors import BadOption, UsageError
-from dibs.model.headers import user_headers
-from dibs.model.message import Message, enqueue_time
+from dibs.model.headers import TICK, user_headers
+from dibs.model.message import Message, enqueue_time, to_datetime
 
 if TYPE_CHECKING:
     from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 _LARGEST = 2.0**53
 #: Longest note of a progress, in characters.
 _NOTE_CHARACTERS = 300
+#: In ms since 1970.
+_YEAR_10000 = 253_402_300_800_000
 
 
 class Watch(Protocol):
@@ -125,6 +127,12 @@ class CurrentJob(msgspec.Struct, frozen=True):
     def enqueued_at(self) -> dt.datetime | None:
         """When the job was enqueued, in UTC; None if another program sent it without a time."""
         return enqueue_time(self._message)
+
+    @property
+    def tick(self) -> dt.datetime | None:
+        """The scheduled time in UTC, or the time of `schedules.run`; None if the job is not from a schedule."""
+        tick = self._message.headers.get(TICK)
+        return to_datetime(tick) if type(tick) is int and 0 <= tick < _YEAR_10000 else None
 
     @property
     def priority(self) -> int:

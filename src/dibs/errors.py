@@ -9,6 +9,7 @@
     │   ├── BadArguments        a call that doesn't fit the task, or a value without a JSON form
     │   ├── UnknownTask         no task of that name is registered
     │   ├── UnknownQueue        a queue that is neither a task's nor declared
+    │   ├── UnknownSchedule     no schedule has that name
     │   └── AppNotFound         `module:app` cannot be imported or is not a Dibs
     ├── ResultError             a job has no result to return
     │   ├── JobFailed           it is dead: it failed, crashed, expired, was buried …
@@ -87,6 +88,10 @@ class UnknownTask(UsageError):
 
 class UnknownQueue(UsageError):
     """A queue is neither a task's nor declared with `app.queue` or `@app.consumer`."""
+
+
+class UnknownSchedule(UsageError):
+    """No schedule has that name."""
 
 
 class AppNotFound(UsageError):

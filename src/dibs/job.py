@@ -29,6 +29,7 @@ from dibs.errors import (
 )
 from dibs.ledger.life import Ending, JobInfo, Status
 from dibs.model.message import Message
+from dibs.model.options import Options
 from dibs.process.threads import in_thread
 from dibs.text import habits
 
@@ -335,6 +336,8 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
 
     #: The message that will be enqueued.
     message: Message
+    #: The options as they were given. A schedule applies them at each tick.
+    options: Options | None = None
 
     def __repr__(self) -> str:
         """Never shows the arguments."""

@@ -92,12 +92,12 @@ class Task(Generic[P, C, R]):
         return f"<Task {self.name} queue={self.options.queue}>"
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared[R]:
-        """Check and encode a call for `enqueue_many` or `enqueue_in`, without enqueuing it.
+        """Check and encode a call for `enqueue_many`, `enqueue_in` or a schedule, without enqueuing it.
 
         Raises:
             BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
         """
-        return Prepared(self._message(args, kwargs))
+        return Prepared(self._message(args, kwargs), self.options)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call. When this returns, the job is stored durably.

@@ -36,7 +36,9 @@ from dibs.outcome import Cause, DeadLetter, Outcome
 
 if TYPE_CHECKING:
     from dibs.brokers.gate import Gate
+    from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.model.facts import Facts
+    from dibs.schedules.members import Member
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
@@ -317,6 +319,11 @@ class Broker(Protocol):
         """The unique and limited jobs, and the numbers of the limits."""
         ...
 
+    @property
+    def schedules(self) -> ScheduleStore:
+        """The stored schedules."""
+        ...
+
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at what this broker stands on, and change nothing. What is wrong stands among the facts.
 
@@ -344,6 +351,10 @@ class Consumer(Protocol):
 
         A worker calls this before it receives, and only if its app has unique or limited tasks.
         """
+        ...
+
+    def schedule(self, member: Member) -> Scheduler:
+        """Take part in running the schedules. Close the result before this consumer."""
         ...
 
     def fileno(self) -> int:

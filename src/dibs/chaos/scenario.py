@@ -21,6 +21,7 @@ from dibs.chaos.plan import LONGEST_DELAY, PRODUCERS, Plan, orders_by_id
 from dibs.chaos.producer import Brief
 from dibs.chaos.server import Server
 from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app, awork, work
+from dibs.chaos.ticks import TickReport, Ticks
 from dibs.chaos.verdict import Findings, Report, judge, lines
 from dibs.chaos.wrecker import Wrecker
 from dibs.errors import BadOption, BrokerError, UnknownQueue, UsageError
@@ -119,6 +120,8 @@ class _Trial:
         self._server = Server(options.kill_broker, options.start_broker, directory / "broker.log")
         self._run = new_id()[-6:]
         self._account = Account(self._run)
+        self._ticks = Ticks(app.url, self._run)
+        self._has_all_ticks = False
         self._wrecker = Wrecker(crew, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
@@ -156,6 +159,7 @@ class _Trial:
             if self._is_kept:
                 stack.callback(shutil.rmtree, self._directory, ignore_errors=True)
             stack.callback(app.close)
+            stack.callback(self._ticks.close)
             stack.callback(self._server.mend)
             stack.callback(self._crew.kill_all)
 
@@ -197,6 +201,7 @@ class _Trial:
         RabbitMQ that is killed within two seconds of making a queue can lose it with what was confirmed in it:
         measured; probably rabbitmq/ra#443.
         """
+        self._ticks.start(self._plan)
         for queue, task in ((PLAIN, work), (ASYNC, awork)):
             task.using(id=f"{self._account.first}-{queue}", delay=LONGEST_DELAY).enqueue(0.0)
         self._crew.start_workers()
@@ -218,10 +223,11 @@ class _Trial:
     def _drain(self) -> None:
         """Wait until every job is accounted for, or nothing has come for as long as patience goes."""
         self._say("No more faults; waiting for the remaining jobs.")
+        self._ticks.stop()
         seen, deadline = -1, 0.0
         while not self._is_drained():
             self._look()
-            if (came := self._account.progress + len(self._dead)) != seen:
+            if (came := self._account.progress + self._ticks.progress + len(self._dead)) != seen:
                 seen, deadline = came, time.monotonic() + self._options.patience
             if time.monotonic() > deadline:
                 self._say(f"No progress for {self._options.patience:g} s.")
@@ -231,8 +237,9 @@ class _Trial:
         if self._crew.is_producing or self._crew.is_busy(self._account):
             return False
         if time.monotonic() - self._counted >= _COUNT_EVERY:
+            self._has_all_ticks = self._ticks.collect()
             self._count()
-        return self._left == 0 and not self._account.open_for(self._dead)
+        return self._left == 0 and self._has_all_ticks and not self._account.open_for(self._dead)
 
     def _close(self, *, is_whole: bool) -> int:
         """End all processes, look a last time, clean up and report."""
@@ -256,6 +263,7 @@ class _Trial:
                 outages=self._server.outages,
                 surprises=self._crew.surprises,
                 is_whole=is_whole,
+                ticks=self._ticks.report() if is_whole else TickReport(),
             ),
         )
         try:
@@ -300,6 +308,7 @@ class _Trial:
 
     def _purge(self) -> None:
         """Leave nothing in the queues. Delayed messages that a broker can't count come later, and do nothing."""
+        self._ticks.purge()
         states: list[PurgeState] = ["ready"]
         if app.broker.capabilities.counts_held:
             states.append("delayed")

@@ -12,6 +12,7 @@ from dibs.chaos.crew import Surprise
 from dibs.chaos.plan import Order, Plan
 from dibs.chaos.redelivery import SETTLING, Waits, measure
 from dibs.chaos.server import Outage
+from dibs.chaos.ticks import TickReport
 from dibs.chaos.wrecker import Strike
 from dibs.trial.table import Line
 
@@ -37,6 +38,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     surprises: Sequence[Surprise] = ()
     #: False: the user ended it early, so what is open may still have come.
     is_whole: bool = True
+    ticks: TickReport = msgspec.field(default_factory=TickReport)
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,6 +80,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     redelivery: dict[str, Waits]
     #: Processes that ended by themselves, or not in order.
     surprises: list[Surprise]
+    ticks: TickReport
 
     @property
     def broken(self) -> list[str]:
@@ -117,6 +120,7 @@ def judge(account: Account, findings: Findings) -> Report:
         completed=_distribution(sum(run.is_full for run in account.runs[job]) for job in done),
         begun=_distribution(len(account.runs.get(job, ())) for job in account.told),
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
+        ticks=findings.ticks,
         redelivery=measure(account, findings.strikes, findings.outages),
         surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
@@ -158,6 +162,11 @@ def lines(report: Report) -> list[Line]:
         Line("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
         Line("faults", str(sum(report.faults.values())), _list(report.faults)),
     ]  # fmt: skip
+    if (ticks := report.ticks).due:
+        is_excused = bool(ticks.twice) and "broker" in report.faults
+        rows += [Line("ticks", str(ticks.due), "of schedules"), _none("missing ticks", ticks.lost)]
+        excused = Line("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
+        rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.is_whole:
         rows = [row for row in rows if row.name != "open"]
     return rows + [

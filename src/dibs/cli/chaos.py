@@ -27,6 +27,11 @@ report:
   affected jobs are printed and the logs are kept. In the JSON report, "told"
   (stored) is the sum of done, dead, wrongly_dead, lost and open.
 
+schedules:
+  Schedules tick every second during the faults. Each tick must become exactly
+  one job, or at least one if the broker is killed. They catch up 100 ticks, so
+  the broker must return within 100 seconds.
+
 limits:
   The test needs Linux, and refuses to start if its queues have consumers.
   After a crash, RabbitMQ can hold a delayed job back for three minutes, so

@@ -46,6 +46,8 @@ moved:
   error. Pauses and cancel requests are copied too. Afterwards only the target
   knows the job. A caller that waits for its result in the source gets an error
   (SQLite) or waits until its timeout (RabbitMQ).
+  Schedules that were added at run time move with their queues. Of declared
+  schedules, the pause and the last ticks are copied.
 
 not moved:
   A job stays in the source and is reported if it is too large or delayed too
@@ -71,6 +73,7 @@ JSON output:
   running         the number of running jobs in the source, by queue
   possibly_twice  jobs that an earlier move may also have sent
   in_doubt        jobs that the target did not confirm
+  schedules       the names of the moved schedules
   refused         id, queue and why of each refused job
   error           the error that stopped the move, or null
 
@@ -231,13 +234,14 @@ def _report(
                 "total": tally.total,
                 "running": running,
                 "possibly_twice": tally.possibly_twice,
+                "schedules": tally.schedules,
                 "in_doubt": tally.in_doubt,
                 "refused": [{"id": each.id, "queue": each.queue, "why": each.why} for each in tally.refused.values()],
                 "error": None if error is None else mask(str(error)),
             }
         )
     else:
-        print_table(rows, "nothing to move")
+        print_table(rows, "no jobs to move" if tally.schedules else "nothing to move")
         for line in _remarks(origin, tally, running):
             print(visible(line))
     if error is not None:
@@ -252,6 +256,8 @@ def _remarks(origin: Broker, tally: Tally, running: dict[str, int | None]) -> It
         yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
     elif None in running.values():
         yield f"{origin.location} cannot count running jobs. Run this again after its workers have stopped."
+    if tally.schedules:
+        yield f"Schedules moved: {len(tally.schedules)}"
     if tally.possibly_twice:
         yield f"{len(tally.possibly_twice)} may also have been sent by an earlier move; they are listed above."
     if tally.in_doubt:

@@ -122,6 +122,11 @@ class Signature:
         bound.apply_defaults()
         return bound.arguments
 
+    @property
+    def fits_no_arguments(self) -> bool:
+        """Whether every parameter is optional."""
+        return 0 in self._fitting
+
     def expect_one(self, kind: type) -> None:
         """Decode the first argument as `kind`, whatever the annotations say.
 

@@ -47,6 +47,20 @@ ADDITIONS = {
             running   INTEGER NOT NULL,
             PRIMARY KEY (namespace, worker, name)
         ) STRICT, WITHOUT ROWID""",
+    "dibs_schedules": """
+        CREATE TABLE dibs_schedules (
+            namespace TEXT NOT NULL,
+            name      TEXT NOT NULL,
+            declared  INTEGER NOT NULL,
+            wake      INTEGER,        -- a worker must plan it from this time on; NULL if it is paused or asleep
+            rewind    INTEGER,        -- and before this time, which means that the clock was set back
+            record    TEXT NOT NULL,  -- JSON
+            PRIMARY KEY (namespace, name)
+        ) STRICT""",
+    "dibs_schedules_wake": "CREATE INDEX dibs_schedules_wake ON dibs_schedules (namespace, wake)",
+    "dibs_schedules_rewind": "CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind)",
+    "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
+    "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
 }
 
 #: The connection of `enqueue_in` is used through a cursor, which ignores the caller's row factory.

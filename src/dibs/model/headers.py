@@ -19,6 +19,8 @@ TIMEOUT = "dibs-timeout"
 RETRIES = "dibs-retries"
 #: Marks a job of `on_dead`, so that its death triggers nothing, even in a worker that does not know its task.
 ON_DEAD = "dibs-on-dead"
+#: A schedule's job: the schedule's name, the tick in ms since 1970, and the ms until the following tick.
+SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distance"
 
 MAX_TAGS = 16
 #: In characters.

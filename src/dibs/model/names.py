@@ -25,7 +25,7 @@ def check_queue_name(name: str) -> str:
         BadName: empty, over 180 bytes, with control characters, `*` or `#` (wildcards in AMQP routing keys),
             with an empty word (`a..b`), or reserved (`dibs`, `dibs.…`, `….dead`).
     """
-    _check_name(name, "queue", QUEUE_NAME_BYTES)
+    check_name(name, "queue", QUEUE_NAME_BYTES)
     if any(sign in name for sign in "*#"):
         raise BadName(f"Queue name {name!r} contains '*' or '#', which AMQP reads as wildcards. Remove them.")
     if "" in name.split("."):
@@ -50,7 +50,7 @@ def check_task_name(name: str) -> str:
     Raises:
         BadName: empty, over 200 bytes or with control characters.
     """
-    return _check_name(name, "task", TASK_NAME_BYTES)
+    return check_name(name, "task", TASK_NAME_BYTES)
 
 
 def check_id(job_id: str) -> str:
@@ -59,10 +59,11 @@ def check_id(job_id: str) -> str:
     Raises:
         BadName: empty, over 200 bytes or with control characters.
     """
-    return _check_name(job_id, "job id", ID_BYTES)
+    return check_name(job_id, "job id", ID_BYTES)
 
 
-def _check_name(name: str, what: str, limit: int) -> str:
+def check_name(name: str, what: str, limit: int) -> str:
+    """Return `name` if it is printable and has at most `limit` bytes, or raise `BadName`."""
     if not isinstance(name, str):
         raise BadName(f"A {what} name must be a str, not {type(name).__name__}: {name!r}.")
     size = len(name.encode("utf-8", "surrogatepass"))

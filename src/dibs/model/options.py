@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.model.backoff import Backoff
-from dibs.model.headers import RETRIES, TIMEOUT
+from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.outcome import JobTimeout
@@ -75,12 +75,15 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
                 raise BadOption(f"{name}={kinds!r}: must be an exception type or a tuple of them.")
 
     def overridden_by(self, headers: Mapping[str, Any]) -> Policy:
-        """Apply the time limit and the retries of one call. Invalid headers are ignored."""
+        """Apply the time limit and the retries of one call, and cap a tick's backoff. Invalid headers are ignored."""
         policy, timeout, retries = self, headers.get(TIMEOUT), headers.get(RETRIES)
         if timeout is not None and type(timeout) in (int, float) and timeout >= 0:
             policy = replace(policy, timeout=float(min(timeout, LONGEST_DELAY)) or None)
         if type(retries) is int and retries >= 0:
             policy = replace(policy, retries=retries)
+        if type(distance := headers.get(TICK_DISTANCE)) is int and 0 < distance < self.backoff.limit * 1000:
+            limit = distance / 1000
+            policy = replace(policy, backoff=replace(self.backoff, first=min(self.backoff.first, limit), limit=limit))
         return policy
 
 

@@ -13,6 +13,7 @@ from contextlib import closing
 from dibs.brokers.contract import Broker, Queue
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
 from dibs.moving.ends import Movable, MoveState, Piece, Sink, Source
+from dibs.moving.schedules import move_schedules
 from dibs.moving.tally import Refused, Tally
 
 #: Ready ones a second time: what was delayed may have become ready while the delayed were on their way.
@@ -99,6 +100,7 @@ class Mover:
                 )
             sink.begin(source.mark)
             self._pause_alike(queues)
+            self.tally.schedules += move_schedules(self._origin, self._target, queues, copies_declared=True)
             for pieces in source.doubtful(queues):
                 self._carry(source, sink, pieces, None)
                 if self.is_stopped:
@@ -116,6 +118,7 @@ class Mover:
                     return
                 self._stopped.wait(_PAUSE)
                 queues = sorted(source.queues(names))
+                self.tally.schedules += move_schedules(self._origin, self._target, queues, copies_declared=False)
 
     def _round(self, source: Source, sink: Sink, queues: Sequence[str]) -> bool:
         """Carry what is there now; tell whether to stop."""

@@ -34,6 +34,8 @@ class Tally:
         self.possibly_twice: list[str] = []
         #: Nobody can tell whether the target has them: the next run looks.
         self.in_doubt: list[str] = []
+        #: The names of the moved schedules.
+        self.schedules: list[str] = []
         self.refused: dict[str, Refused] = {}
 
     @property

@@ -14,15 +14,17 @@ from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.deaths import DeathHandler, with_follow_ups
-from dibs.model.message import Delivery
+from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
+from dibs.schedules.members import Member
 from dibs.worker.consuming import consume
 from dibs.worker.crashes import OF_ANY_CAUSE, OF_DEATHS
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
 from dibs.worker.pause import RetryPause
 from dibs.worker.report import ids, report
+from dibs.worker.scheduling import Scheduling
 
 if TYPE_CHECKING:
     from dibs.metrics.tally import Tally
@@ -64,6 +66,7 @@ class BrokerClient:
         #: The numbers of redeliveries that indicate a crash on this broker.
         self.returns = OF_DEATHS
         self.has_atomic_settle = True
+        self.scheduling = Scheduling()
 
     def connect(self, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises what `consume` raises."""
@@ -76,6 +79,8 @@ class BrokerClient:
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
+        member = Member(started=now_ms(), queues=self.queues, declared=ready.schedules, is_burst=options.is_burst)
+        self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
 
     @property
     def is_connected(self) -> bool:
@@ -106,7 +111,8 @@ class BrokerClient:
         """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:
             return self.pause.left
-        return self._consumer.timeout()
+        timeout, until_poll = self._consumer.timeout(), self.scheduling.due - time.monotonic()
+        return until_poll if timeout is None or until_poll < timeout else timeout
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`, with the jobs of `on_dead` for a death."""
@@ -161,6 +167,8 @@ class BrokerClient:
         if not self._is_heard:
             self._listen(self._consumer)
         try:
+            if time.monotonic() >= self.scheduling.due:
+                self.scheduling.poll()
             return self._consumer.receive(limit)
         except BrokerError as error:
             self._begin_pause(error)
@@ -204,7 +212,7 @@ class BrokerClient:
 
     def is_drained(self) -> bool:
         """Tell whether the broker counts nothing ready in the queues that are consumed here."""
-        if self._drain_check is None or self._outcomes:
+        if self._drain_check is None or self._outcomes or self.scheduling.is_running:
             return False
         try:
             if not self._drain_check.poll():
@@ -219,6 +227,7 @@ class BrokerClient:
         """Store the remaining outcomes, retrying while `patience` returns seconds, and close the consumer."""
         if self._consumer is None:
             return
+        self.scheduling.stop()
         self.pause.reset()
         self.record()
         while self._outcomes and self.failure is None and (left := patience()) > 0:

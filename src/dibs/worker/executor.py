@@ -43,6 +43,7 @@ class Executor:
         self.teller = Teller(line, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
         self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
+        self._schedules = app.schedules._pack()  # noqa: SLF001
         self._app = app
 
     @property
@@ -77,6 +78,7 @@ class Executor:
                 queues=app.declared(),
                 tasks=sorted(app.tasks),
                 on_dead=app._hooks.on_dead,  # noqa: SLF001
+                schedules=self._schedules,
                 gating=app._gating,  # noqa: SLF001
             )
         )

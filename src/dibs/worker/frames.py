@@ -77,6 +77,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     tasks: list[str]
     on_dead: list[DeathHandler] = []
     gating: Gating = msgspec.field(default_factory=Gating)
+    #: See `Member.declared`.
+    schedules: bytes = b""
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -419,6 +419,7 @@ class Supervisor:
         was_ending = self._shutdown.is_begun
         self._look_for_the_end(now)
         if self._shutdown.is_begun and not was_ending:
+            self._client.scheduling.stop()
             self._snapshots.hurry()
         self._snapshots.look(now, is_ending=self._shutdown.is_begun)
 

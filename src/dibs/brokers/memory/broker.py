@@ -13,6 +13,7 @@ from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.gate import MemoryGate, merge
 from dibs.brokers.memory.ledger import MemoryLedger
+from dibs.brokers.memory.schedules import MemorySchedules
 from dibs.brokers.memory.store import Store
 from dibs.errors import BadOption, JobExists, MessageTooLarge
 from dibs.model.facts import Facts
@@ -179,6 +180,11 @@ class MemoryBroker:
             answers: dict[str, CancelAnswer] = {one: _cancel(store, one) for one in ids}
         self._store.wake()
         return answers
+
+    @property
+    def schedules(self) -> MemorySchedules:
+        """The stored schedules."""
+        return MemorySchedules(self._store)
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Say that all is as it should be: it stands on nothing."""

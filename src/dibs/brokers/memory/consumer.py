@@ -11,12 +11,14 @@ from itertools import islice
 from dibs.brokers.gate import Turns
 from dibs.brokers.memory import gate
 from dibs.brokers.memory.entry import Entry
+from dibs.brokers.memory.schedules import MemoryScheduler
 from dibs.brokers.memory.store import Store
 from dibs.errors import DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Outcome
+from dibs.schedules.members import Member
 
 
 class MemoryConsumer:
@@ -48,6 +50,10 @@ class MemoryConsumer:
         with self._store.open() as store:
             store.declared[self] = dict(limits)
         self._store.wake()
+
+    def schedule(self, member: Member) -> MemoryScheduler:
+        """Take part in running the schedules. See `Consumer.schedule`."""
+        return MemoryScheduler(self._store, member)
 
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do."""

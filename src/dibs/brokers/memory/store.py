@@ -11,13 +11,18 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from dibs.brokers.memory.entry import Entry
+from dibs.brokers.schedules import ending_of
 from dibs.errors import UnknownQueue
 from dibs.ledger.life import Ending
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
+from dibs.model.headers import SCHEDULE
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome
+from dibs.schedules import members
+from dibs.schedules.changes import apply
+from dibs.schedules.records import Record
 
 Waiter = Future[Ending | None]
 #: Minutes that the statistics go back.
@@ -50,6 +55,8 @@ class Store:
         #: The limits of each consumer, oldest declaration first, and those set by hand.
         self.declared: dict[Member, dict[str, int]] = {}
         self.overrides: dict[str, int] = {}
+        self.schedules: dict[str, Record] = {}
+        self.schedulers: dict[object, members.Member] = {}
         self.numbers = itertools.count()
         self.tally = Tally()
         #: Reentrant: a signal handler or finalizer may enqueue at any moment. Loops over jobs therefore use copies.
@@ -126,6 +133,9 @@ class Store:
         """See to a job that came to its end, if it did: it is kept for its time, and who waits for it is told."""
         if not entry.is_over:
             return
+        name = entry.message.headers.get(SCHEDULE)
+        if isinstance(name, str) and (ended := ending_of(name, entry.info(is_whole=False))):
+            apply(self.schedules, ended)
         keep = round(entry.message.keep * 1000)
         ending = entry.ending()
         if entry.is_forgettable:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
     from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
     from dibs.brokers.rabbitmq.queues.producer import Producer
+    from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -63,6 +64,7 @@ class RabbitBroker:
         self._streams = Streams(self._names, keeping or settings.Keeping(), may_declare=may_declare)
         self._control = ControlState(self._streams, lambda: None)
         self._following: asyncio.Task[None] | None = None
+        self._schedules: RabbitSchedules | None = None
         self._open_ledger: RabbitLedger | None = None
         #: The queue where this process waits for outcomes, once it has waited for one.
         self.reply_queue: str | None = None
@@ -127,11 +129,17 @@ class RabbitBroker:
         """Begin to receive from these queues. See `Broker.consume`."""
         from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer  # noqa: PLC0415
         from dibs.brokers.rabbitmq.queues.receiver import Receiver  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
 
         topology = Topology(self._names, self._types, may_declare=self._may_declare)
         streams = self._streams if self._has_ledger else None
         receiver = Receiver(self._address, topology, queues, limit, self._producer, streams)
-        consumer = RabbitConsumer(receiver, names=self._names, handover_timeout=self._timeout)
+        consumer = RabbitConsumer(
+            receiver,
+            names=self._names,
+            handover_timeout=self._timeout,
+            start_scheduler=partial(RabbitScheduler, receiver),
+        )
         self._known.update(queues)
         self._consumers = [*(known for known in self._consumers if not known.is_closed), consumer]
         return consumer
@@ -232,6 +240,19 @@ class RabbitBroker:
                     on_ask=self._flush_ledger,
                 )
             return self._open_ledger
+
+    @property
+    def schedules(self) -> RabbitSchedules:
+        """The stored schedules."""
+        from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules  # noqa: PLC0415
+
+        with self._own_lock():
+            producer = self._producer()
+            if self._schedules is None or self._schedules.producer is not producer:
+                self._schedules = RabbitSchedules(
+                    producer, self._streams if self._has_ledger else None, self._timeout
+                )
+            return self._schedules
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Collect facts from the server and its management API. See `Broker.examine`."""

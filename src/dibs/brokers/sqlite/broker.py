@@ -20,6 +20,7 @@ from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
 from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.schedules import SqliteSchedules
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
@@ -237,6 +238,11 @@ class SqliteBroker:
     def gate(self) -> SqliteGate:
         """The unique and limited jobs."""
         return SqliteGate(self._open, prefix=self._prefix)
+
+    @property
+    def schedules(self) -> SqliteSchedules:
+        """The stored schedules."""
+        return SqliteSchedules(self._open, prefix=self._prefix)
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at the file and at what is around it. It can list its queues, so `queues` are not looked for."""

@@ -16,6 +16,8 @@ from dibs.brokers.sqlite.depths import Depths
 from dibs.brokers.sqlite.gate import numbers, parking
 from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
+from dibs.brokers.sqlite.schedule_table import ScheduleTable
+from dibs.brokers.sqlite.scheduler import SqliteScheduler
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import SLOTS, Board, queue_mask
@@ -26,6 +28,7 @@ from dibs.ledger.snapshot import Snapshot
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
+from dibs.schedules.members import Member
 
 #: Seconds between looks for jobs whose sender woke nobody: it died first, or is no dibs.
 _LOOK_EVERY = 1.0
@@ -110,6 +113,11 @@ class SqliteConsumer:
         with suppress(BrokerBusy):  # the next claim tries again
             self._declare()
 
+    def schedule(self, member: Member) -> SqliteScheduler:
+        """Take part in running the schedules. See `Consumer.schedule`."""
+        worker = self._membership.id
+        return SqliteScheduler(self._store, self._connection, self._board, member, worker=worker, prefix=self._prefix)
+
     def fileno(self) -> int:
         """Readable when there may be something to do."""
         return self._membership.fileno()
@@ -171,9 +179,13 @@ class SqliteConsumer:
             lost = [delivery for delivery, _ in outcomes if not self._made(delivery)]
         if mine:
             name = self._membership.name
-            freed = len([each for each, _ in mine if KEYS in each.message.headers])
+            with_headers = [each for each in mine if each[0].message.headers]
+            freed = len([each for each, _ in with_headers if KEYS in each.message.headers])
             with self._store.write(self._connection, size=_size(mine)):
                 recorded = claims.settle(self._connection, mine, prefix=self._prefix, worker=name)
+                if with_headers:
+                    settled = [each for each in with_headers if each[0] not in recorded.lost]
+                    ScheduleTable(self._connection, self._prefix).record_outcomes(settled)
                 blocked = parking.blocked_queues(self._connection) if freed else []
             if blocked:
                 self._claimer.yield_to(filter(self._board.has_idle_worker, set(blocked).difference(self._queues)))

@@ -17,7 +17,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, Pause, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, Pause, Replayed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
@@ -129,6 +129,14 @@ class ControlState:
         self.paused: frozenset[str] = frozenset()
         #: The time of the last cancel request for each job id.
         self.cancels: dict[str, int] = {}
+        self.features: set[str] = set()
+        self._on_use: dict[str, Callable[[], object]] = {}
+
+    def when_used(self, feature: str, callback: Callable[[], object]) -> None:
+        """Call `callback` once the namespace uses a feature: now, or later on the I/O thread. Thread-safe."""
+        self._on_use[feature] = callback
+        if feature in self.features:
+            self._on_use.pop(feature, bool)()
 
     @property
     def place(self) -> int:
@@ -273,6 +281,9 @@ class ControlState:
                         self.cancels.update((each, max(at, self.cancels.get(each, at))) for each in ids)
                     case Replayed(ids=ids):
                         self.cancels = {each: at for each, at in self.cancels.items() if each not in ids}
+                    case InUse(feature=feature):
+                        self.features.add(feature)
+                        self._on_use.pop(feature, bool)()
                     case Pause(queue=queue, is_paused=True):
                         self.paused |= {queue}
                     case Pause(queue=queue):

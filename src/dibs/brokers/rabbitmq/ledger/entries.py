@@ -179,7 +179,13 @@ class Interrupted(msgspec.Struct, frozen=True, tag=10, array_like=True):
     ended: int
 
 
-Entry = Enqueued | Ended | Noted | Replayed | Dropped | Purged | Cancel | Pause | Moved | Began | Interrupted
+class InUse(msgspec.Struct, frozen=True, tag=20, array_like=True):
+    """In `dibs.control`: the namespace uses a feature that has its own queues, so every worker must take part."""
+
+    feature: str
+
+
+Entry = Enqueued | Ended | Noted | Replayed | Dropped | Purged | Cancel | Pause | Moved | Began | Interrupted | InUse
 
 #: Begins a msgpack array of up to 15; so many of them are written together at the most, or about so many bytes.
 _FEW, _MOST_FEW, _MOST_BYTES = 0x90, 1000, 64 * 1024

@@ -27,6 +27,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Enqueued,
     Entry,
     Interrupted,
+    InUse,
     Moved,
     Noted,
     Pause,
@@ -255,7 +256,7 @@ class Index:
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause():
+                case Cancel() | Pause() | InUse():
                     pass  # belongs into the other stream
                 case Moved():
                     pass  # each of them has told that it was handed over

@@ -20,11 +20,13 @@ from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.queues.wire import Death
+from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.life import Note
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
+from dibs.schedules.members import Member
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -37,7 +39,14 @@ _LOOK, _LAST_MOMENT = 0.25, 1.0
 class RabbitConsumer:
     """See `Consumer`. Used by one thread of one process."""
 
-    def __init__(self, receiver: Receiver, *, names: Names, handover_timeout: float) -> None:
+    def __init__(
+        self,
+        receiver: Receiver,
+        *,
+        names: Names,
+        handover_timeout: float,
+        start_scheduler: Callable[[Member], Scheduler],
+    ) -> None:
         """Wait until the queues are ready.
 
         Raises:
@@ -45,6 +54,7 @@ class RabbitConsumer:
             BrokerError: the server refused the login or all queues.
         """
         self._receiver = receiver
+        self._start_scheduler = start_scheduler
         self._timeout = handover_timeout
         self._has_ledger = receiver.has_ledger
         self._reply_prefix = f"{names.reply}."
@@ -58,6 +68,10 @@ class RabbitConsumer:
             raise error or BrokerUnavailable(
                 f"{receiver.link.location} did not answer within {handover_timeout:g} s."
             )
+
+    def schedule(self, member: Member) -> Scheduler:
+        """Take part in running the schedules. See `Consumer.schedule`."""
+        return self._start_scheduler(member)
 
     def fileno(self) -> int:
         """A descriptor that is readable when `receive` has something to do."""

@@ -65,7 +65,9 @@ class Receiver:
         self.queues = tuple(queues)
         self.limit = min(limit, MAX_PREFETCH)
         self._location = address.masked  # the I/O thread starts before `link` is assigned
-        self._topology = topology
+        self.address = address
+        self.streams = streams
+        self.topology = topology
         self._producer = producer
         self._background = BackgroundTasks()
         self._subscriptions = {queue: Subscription(queue, topology, self) for queue in queues}
@@ -139,7 +141,7 @@ class Receiver:
 
     def on_open(self, connection: Connection) -> None:
         """Start consuming on a new connection."""
-        self._topology.forget()
+        self.topology.forget()
         self._background.begin(self._establish(connection))
 
     def on_lost(self, _: BaseException) -> None:

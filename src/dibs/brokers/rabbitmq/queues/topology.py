@@ -177,6 +177,10 @@ class Topology:
         self._declaring_queue: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._declaring_exchanges, self._declaring_levels = asyncio.Lock(), asyncio.Lock()
 
+    def copy(self) -> Topology:
+        """Return a topology with the same settings, for another connection."""
+        return Topology(self.names, self._types, may_declare=self.may_declare)
+
     def forget(self, queues: Iterable[str] | None = None) -> None:
         """Declare these queues (by default all), the exchanges and the delay levels again at their next use."""
         self._has_exchanges = False
