@@ -1,0 +1,110 @@
+"""A job as a test sees it, with its arguments decoded and named."""
+
+from __future__ import annotations
+
+import datetime as dt
+import functools
+import inspect
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol
+
+import msgspec
+
+from dibs.app import Dibs
+from dibs.brokers.memory.entry import Entry
+from dibs.errors import BadArguments, BadTask
+from dibs.functions.function import signature_of
+from dibs.ledger.life import Status
+from dibs.model.headers import user_headers
+from dibs.model.message import now_ms, to_datetime
+from dibs.task import Task
+
+
+class DjangoTask(Protocol):
+    """A task of `django.tasks`."""
+
+    @property
+    def module_path(self) -> str:
+        """The task's name."""
+        ...
+
+
+class EnqueuedJob(msgspec.Struct, frozen=True, kw_only=True):
+    """A job or a plain message in a `Sandbox`, at the time of the call that returned it."""
+
+    id: str
+    #: The task's name; None for a plain message.
+    task: str | None
+    #: By parameter name, as the task receives them, with defaults. Empty for a plain message.
+    arguments: dict[str, Any]
+    status: Status
+    queue: str
+    priority: int
+    #: The end of its delay or backoff, if it has one.
+    due_at: dt.datetime | None
+    headers: dict[str, Any]
+    tags: dict[str, str]
+    #: The encoded arguments, or the body of a plain message.
+    body: bytes
+
+
+def describe(app: Dibs, entry: Entry) -> EnqueuedJob:
+    """Return the current state of a job. A private job is shown in full."""
+    message = entry.message
+    arguments = {}
+    if task := app.tasks.get(message.task or ""):
+        args, kwargs = task.signature.decode(message.body)
+        try:
+            arguments = name_arguments(app, task.name, args, kwargs, with_defaults=True)
+        except BadArguments:  # Django does not check a call before it runs
+            arguments = {"args": tuple(args), **kwargs}
+    return EnqueuedJob(
+        id=message.id,
+        task=message.task,
+        arguments=arguments,
+        status="ready" if entry.status == "delayed" and (message.due or 0) <= now_ms() else entry.status,
+        queue=message.queue,
+        priority=message.priority,
+        due_at=to_datetime(message.due),
+        headers=user_headers(message.headers),
+        tags=message.tags,
+        body=message.body,
+    )
+
+
+def name_arguments(
+    app: Dibs, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], *, with_defaults: bool
+) -> dict[str, Any]:
+    """Return the arguments of a complete or partial call by name. Those of `**kwargs` keep their own names."""
+    signature = _signature(app, task)
+    try:
+        bound = signature.bind_partial(*args, **kwargs)
+    except TypeError as error:
+        raise BadArguments(f"{task}{signature} does not accept these arguments: {error}.") from None
+    if with_defaults:
+        bound.apply_defaults()
+    named: dict[str, Any] = {}
+    for name, value in bound.arguments.items():
+        named |= value if signature.parameters[name].kind is inspect.Parameter.VAR_KEYWORD else {name: value}
+    return named
+
+
+def _signature(app: Dibs, name: str) -> inspect.Signature:
+    """Return a task's signature. `dibs.django` registers wrappers that accept any arguments."""
+    if (task := getattr(app, "django_tasks", {}).get(name)) is None:
+        return signature_of(app.get_task(name).function)
+    return signature_of(functools.partial(task.func, None) if task.takes_context else task.func)
+
+
+def name_of_task(task: object) -> str:
+    """Return the name of a task of dibs or Django, or raise `BadTask`."""
+    name = task.name if isinstance(task, Task) else getattr(task, "module_path", task)
+    if not isinstance(name, str):
+        raise BadTask(f"{task!r} is not a task. Pass the decorated function or the task's name.")
+    return name
+
+
+def format_call(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    """Return a call as it would be written in Python."""
+    arguments = [*map(repr, args), *(f"{key}={value!r}" for key, value in kwargs.items())]
+    return f"{name}({', '.join(arguments)})"

@@ -1,0 +1,64 @@
+"""Replaces the brokers of all apps, and the clock, for the duration of a sandbox."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from dibs.app import APPS, Dibs
+from dibs.brokers.contract import Broker
+from dibs.client.connection import LazyBroker
+from dibs.model import message
+from dibs.testing.clock import Clock
+from dibs.testing.worker import InlineWorker
+
+
+@contextmanager
+def isolated(worker: InlineWorker, clock: Clock) -> Iterator[None]:
+    """Connect existing and new apps to the worker's brokers. Afterwards each app has its own broker again."""
+
+    def isolate(app: Dibs) -> None:
+        _connect(app, _SandboxConnection(app, worker))
+
+    _isolate_all(isolate)
+    outer_clock, message.clock = message.clock, clock
+    try:
+        yield
+    finally:
+        message.clock = outer_clock
+        APPS.sandboxes.remove(isolate)
+        for app in APPS.all():
+            if isinstance(app._connection, _SandboxConnection):
+                _connect(app, app._connection.outer)
+
+
+def _isolate_all(isolate: Callable[[Dibs], None]) -> None:
+    """Isolate every app. Inside the generator, the loop's variable would keep one alive."""
+    for app in APPS.all():
+        isolate(app)
+    APPS.sandboxes.append(isolate)
+
+
+def _connect(app: Dibs, connection: LazyBroker) -> None:
+    app._connection = connection
+    app._queues.forget()
+
+
+class _SandboxConnection(LazyBroker):
+    def __init__(self, app: Dibs, worker: InlineWorker) -> None:
+        super().__init__("memory://", namespace=app.namespace, handover_timeout=1, may_declare=True)
+        self.outer = app._connection
+        self._app = app
+        self._worker = worker
+
+    @property
+    def broker(self) -> Broker:
+        self._worker.flush()
+        return self._worker.broker_of(self._app)
+
+    def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
+        """Configure the app for the time after the sandbox."""
+        self.outer.use(url, may_create=may_create, patience=patience)
+
+    def close(self) -> None:
+        self.outer.close()

@@ -1,0 +1,166 @@
+"""The object through which a test inspects jobs, runs them and moves time."""
+
+from __future__ import annotations
+
+import datetime as dt
+from contextlib import ExitStack, closing
+from typing import Any, Self
+
+from dibs.app import APPS, Dibs
+from dibs.errors import UnknownTask, UsageError
+from dibs.outcome import Outcome
+from dibs.task import AnyTask
+from dibs.testing.clock import Clock, to_ms
+from dibs.testing.enqueued import DjangoTask, EnqueuedJob, describe, format_call, name_arguments, name_of_task
+from dibs.testing.isolation import isolated
+from dibs.testing.ticks import Ticker, add_scheduled_apps
+from dibs.testing.worker import InlineWorker
+
+#: The most jobs that a failed assertion lists.
+_LISTED = 20
+
+
+class Sandbox:
+    """A context manager that gives each app of this process its own empty in-memory broker.
+
+    It covers all threads, and apps that are created inside it. `app.worker()` starts nothing, and `app.use()` takes
+    effect only afterwards. Sandboxes can be nested. Jobs do not see the context variables of the test.
+
+    Args:
+        eager: the initial value of `eager`.
+    """
+
+    def __init__(self, *, eager: bool = False) -> None:
+        self._worker = InlineWorker(is_eager=eager)
+        self._clock = Clock()
+        self._exits: ExitStack | None = None
+
+    def __enter__(self) -> Self:
+        if self._exits is not None:
+            raise UsageError("This sandbox is already open. Create another Sandbox() to nest them.")
+        self._worker, self._clock, self._exits = InlineWorker(is_eager=self.eager), Clock(), ExitStack()
+        self._exits.enter_context(isolated(self._worker, self._clock))
+        self._exits.callback(self._worker.transactions.close)
+        self._exits.callback(self._worker.log_failures)
+        return self
+
+    def __exit__(self, *raised: object) -> None:
+        exits, self._exits = self._exits, None
+        if exits is not None:
+            exits.close()
+
+    @property
+    def eager(self) -> bool:
+        """Whether every enqueue runs the ready jobs before it returns. Assign to it at any time.
+
+        Delays and retries still wait for `advance`. A job that another job enqueues runs after that job, or when
+        that job waits for its result.
+        """
+        return self._worker.is_eager
+
+    @eager.setter
+    def eager(self, value: bool) -> None:
+        self._worker.is_eager = value
+
+    @property
+    def now(self) -> dt.datetime:
+        """The time on dibs' clock, in UTC. Assign an aware datetime to choose when the test starts.
+
+        The clock follows the real time until the first use of `now` or `advance`. Then only the test moves it.
+        """
+        self._check_open()
+        return dt.datetime.fromtimestamp(self._clock.stop() / 1000, dt.UTC)
+
+    @now.setter
+    def now(self, moment: dt.datetime) -> None:
+        self._check_open()
+        self._clock.set(to_ms(moment))
+
+    def enqueued(self, task: AnyTask | DjangoTask | str | None = None) -> list[EnqueuedJob]:
+        """Return the jobs that were enqueued in the sandbox, oldest first, including those that have ended.
+
+        A retry, or a call that was merged into a unique job, adds nothing.
+
+        Args:
+            task: a task or its name. Default: all tasks, and plain messages.
+
+        Raises:
+            BadTask, UnknownTask: `task` is not a task, or no app has a task of that name.
+        """
+        return [job for _, job in self._find(task)]
+
+    def assert_enqueued(self, task: AnyTask | DjangoTask | str, /, *args: Any, **kwargs: Any) -> EnqueuedJob:
+        """Return the first job of `enqueued(task)` that has these arguments. Omitted ones match any value.
+
+        Raises:
+            AssertionError: there is no such job. The message lists the enqueued jobs.
+            BadArguments: the task does not accept these arguments.
+        """
+        __tracebackhide__ = True
+        name = name_of_task(task)
+        for app, job in self._find(task):
+            wanted = name_arguments(app, name, args, kwargs, with_defaults=False)
+            if all(key in job.arguments and value == job.arguments[key] for key, value in wanted.items()):
+                return job
+        jobs = self.enqueued(task) or self.enqueued()
+        lines = [format_call(job.task, (), job.arguments) if job.task else f"message to {job.queue}" for job in jobs]
+        if len(lines) > _LISTED:
+            lines[_LISTED:] = [f"and {len(lines) - _LISTED} more"]
+        found = "\n  ".join(["Found:", *lines]) if lines else "There are no jobs."
+        raise AssertionError(f"{format_call(name, args, kwargs)} was not enqueued. {found}")
+
+    def drain(self) -> list[Outcome]:
+        """Run the ready jobs of all apps, and the jobs that they enqueue. Return the outcomes in order.
+
+        A job's exception is not raised here. It causes a retry or a dead letter, as in a worker.
+        """
+        self._check_open()
+        return self._worker.drain()
+
+    def advance(self, duration: float | dt.timedelta, *, run: bool = True) -> list[Outcome]:
+        """Move the clock forward, and run each job, retry and tick at its time. Return the outcomes in order.
+
+        Args:
+            duration: seconds or a timedelta.
+            run: False runs nothing, as if the workers were down until the end. Schedules then enqueue what their
+                `catch_up` asks for, and the next `drain` finds the jobs that have expired.
+
+        Raises:
+            BadOption: the duration is invalid.
+        """
+        self._check_open()
+        end = self._clock.after(duration)
+        add_scheduled_apps(self._worker)
+        with closing(Ticker(self._worker)) as ticker:
+            ticker.poll()
+            if run:
+                return self._run_until(end, ticker)
+        self._clock.set(end)
+        with closing(Ticker(self._worker)) as ticker:
+            ticker.poll()
+        return []
+
+    def _run_until(self, end: int, ticker: Ticker) -> list[Outcome]:
+        outcomes = self._worker.drain()
+        while self._clock.stop() < end:
+            ticks = ticker.poll()  # a job may have changed a schedule
+            deadlines = [time for each in self._worker.brokers.copy().values() for time in each.store.deadlines()]
+            self._clock.set(min([end, *ticks, *deadlines]))
+            ticker.poll()
+            outcomes += self._worker.drain()
+        return outcomes
+
+    def _find(self, task: object) -> list[tuple[Dibs, EnqueuedJob]]:
+        self._check_open()
+        if isinstance(task, str) and not any(task in app.tasks for app in APPS.all()):
+            raise UnknownTask(f"No app has a task {task!r}. Pass the task itself, or import its module first.")
+        name = None if task is None else name_of_task(task)
+        self._worker.flush()
+        history = self._worker.history.copy()
+        return [(app, describe(app, entry)) for app, entry in history if name in {None, entry.message.task}]
+
+    def _check_open(self) -> None:
+        if self._exits is None:
+            raise UsageError(
+                "This sandbox is not open. Use it in a `with` block, or call self.enterContext(Sandbox()) in setUp."
+            )

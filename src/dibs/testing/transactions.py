@@ -1,0 +1,103 @@
+"""`enqueue_in` inside a sandbox: holds jobs back until the caller's SQLite transaction commits.
+
+The connection's trace callback reports commits and rollbacks, so nothing is written to the caller's database.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from dibs.brokers.sqlite import foreign
+
+Action = Callable[[], None]
+
+
+class Transactions:
+    """The connections that were given to `enqueue_in`. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._tracers: dict[sqlite3.Connection, _Tracer] = {}
+        self._committed: deque[Action] = deque()
+        self._lock = threading.RLock()
+
+    def on_commit(self, given: object, action: Action) -> None:
+        """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
+        connection = foreign.unwrap(given)
+        foreign.join_transaction(connection, connection.cursor())
+        if connection not in self._tracers:
+            self._tracers[connection] = _Tracer(connection, self._committed)
+        self._tracers[connection].add(action)
+
+    def flush(self) -> bool:
+        """Run the actions of committed transactions, and return whether there were any."""
+        with self._lock:
+            for tracer in list(self._tracers.values()):
+                tracer.check_end()
+            has_any = bool(self._committed)
+            while self._committed:
+                self._committed.popleft()()
+            return has_any
+
+    def close(self) -> None:
+        """Stop tracing."""
+        for connection in self._tracers:
+            with suppress(sqlite3.ProgrammingError):  # it is closed, or belongs to another thread
+                connection.set_trace_callback(None)
+
+
+class _Tracer:
+    """Follows the transactions of one connection. SQLite reports each statement before it runs, and it may fail."""
+
+    def __init__(self, connection: sqlite3.Connection, committed: deque[Action]) -> None:
+        self._connection = connection
+        self._committed = committed
+        self._lock = threading.RLock()
+        self._pending: list[Action] = []
+        #: The open savepoints, innermost first, each with the number of actions before it.
+        self._savepoints: list[tuple[str, int]] = []
+        self._is_committing = False
+        connection.set_trace_callback(self._trace)
+
+    def add(self, action: Action) -> None:
+        with self._lock:
+            self._pending.append(action)
+            self._is_committing = False
+
+    def check_end(self) -> None:
+        """If the transaction has ended, commit or discard its actions according to its last statement."""
+        with self._lock:
+            with suppress(sqlite3.ProgrammingError):  # closed
+                if self._connection.in_transaction:
+                    return
+            if self._is_committing:
+                self._committed.extend(self._pending)
+            self._pending, self._savepoints = [], []
+
+    def _trace(self, statement: str) -> None:
+        if statement.startswith("-- ") and "\n" not in statement:  # SQLite's own, as when FTS writes at a commit
+            return
+        words = re.findall(r"\w+", re.sub(r"(?s)--[^\n]*|/\*.*?\*/", " ", statement).lower())
+        with self._lock:
+            self.check_end()
+            self._is_committing = words[:1] in (["commit"], ["end"], ["release"])
+            match words:
+                case ["savepoint", *_, name]:
+                    self._savepoints.insert(0, (name, len(self._pending)))
+                case ["release", *_, name]:
+                    self._unwind(name)
+                    del self._savepoints[:1]
+                case ["rollback", *middle, name] if "to" in middle:
+                    del self._pending[self._unwind(name) :]
+                case _:
+                    pass
+
+    def _unwind(self, name: str) -> int:
+        """Drop the savepoints inside this one, and return its position. An unknown one is older than all actions."""
+        while self._savepoints and self._savepoints[0][0] != name:
+            del self._savepoints[0]
+        return self._savepoints[0][1] if self._savepoints else 0

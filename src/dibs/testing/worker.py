@@ -1,0 +1,133 @@
+"""Runs the jobs of all apps of a sandbox, in the thread that asks for it.
+
+Threads take turns, so that `on_start` and `on_stop` hooks do not overlap. A drain that must run during another one of
+the same app shares the hooks of that drain.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import Context, ContextVar, copy_context
+
+from dibs.app import Dibs
+from dibs.brokers.memory.entry import Entry
+from dibs.current import watch_here
+from dibs.execution.drain import drain
+from dibs.outcome import Outcome
+from dibs.testing.broker import RecordingStore, SandboxBroker
+from dibs.testing.transactions import Transactions
+
+#: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.
+_TURN = 1.0
+#: The longest wait for a job in another thread, and the time between two checks, in seconds.
+_PATIENCE, _POLL = 60.0, 0.005
+#: Set in hooks and jobs.
+_IS_INSIDE = ContextVar("dibs-inside-sandbox-worker", default=False)
+
+
+class InlineWorker:
+    """Owns the brokers of the apps that a test has used. Thread-safe."""
+
+    def __init__(self, *, is_eager: bool) -> None:
+        self.is_eager = is_eager
+        self.transactions = Transactions()
+        self.brokers: dict[Dibs, SandboxBroker] = {}
+        #: All jobs, oldest first.
+        self.history: list[tuple[Dibs, Entry]] = []
+        #: The context variables that each app's `on_start` hooks have set.
+        self._contexts: dict[Dibs, Context] = {}
+        self._lock = threading.Lock()
+        #: Set when the current turn has taken too long. Each turn has its own.
+        self._is_overdue = threading.Event()
+
+    def broker_of(self, app: Dibs) -> SandboxBroker:
+        """Return an app's broker, which is created at first use."""
+        if app not in self.brokers:
+            store = RecordingStore(lambda entry: self.history.append((app, entry)))
+            self.brokers.setdefault(app, SandboxBroker(store, self))
+        return self.brokers[app]
+
+    def flush(self) -> None:
+        """Enqueue the jobs of transactions that have committed."""
+        if self.transactions.flush():
+            self.on_send(())
+
+    def on_send(self, entries: Sequence[Entry]) -> None:
+        """In eager mode, run the ready jobs. Those that a job enqueues run after it, so a chain has any length."""
+        if self.is_eager and not _is_inside():
+            self.drain()
+            _wait_while(lambda: any(entry.status == "running" for entry in entries))
+
+    def on_wait(self, broker: SandboxBroker, entry: Entry) -> None:
+        """Run an awaited job if another job waits for it, or in eager mode."""
+        if _is_inside():
+            self._drain_app(next(app for app, each in self.brokers.copy().items() if each is broker), entry)
+        elif self.is_eager:
+            self.drain()
+
+    def drain(self) -> list[Outcome]:
+        """Run jobs until no app has a ready one."""
+        outcomes: list[Outcome] = []
+        last = None  # not drained twice in a row: an `on_stop` hook that enqueues would never let this end
+        with self._turn():
+            while True:
+                if self.transactions.flush():
+                    last = None
+                apps = (app for app, each in self.brokers.copy().items() if each.store.has_work(app.queue_names))
+                if (app := next((app for app in apps if (app, app.queue_names) != last), None)) is None:
+                    return outcomes
+                last = app, app.queue_names
+                outcomes += self._drain_app(app)
+
+    def log_failures(self) -> None:
+        """Log the last error of each job that has not succeeded. pytest shows the log of a test that fails."""
+        for _, entry in self.history:
+            if entry.status != "done" and (job := entry.info(is_whole=False)).error:
+                logging.getLogger("dibs.job").warning("job failed job=%s task=%s\n%s", job.id, job.task, job.error)
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        while True:
+            current = self._is_overdue
+            if self._lock.acquire(timeout=0 if current.is_set() else _TURN):
+                break
+            if current is self._is_overdue:
+                current.set()
+                yield
+                return
+        try:
+            yield
+        finally:
+            self._is_overdue = threading.Event()
+            self._lock.release()
+
+    def _drain_app(self, app: Dibs, awaited: Entry | None = None) -> list[Outcome]:
+        """Drain without the caller's context variables, which a real worker would not have either."""
+        broker, hooks = self.brokers[app], copy.copy(app._hooks)
+        if broker.store.consumers:
+            context = self._contexts.get(app, Context())
+            hooks.on_start, hooks.on_stop = [lambda: [each.set(value) for each, value in context.items()]], []
+        else:
+            hooks.on_start = [_enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
+            hooks.on_stop = [lambda: _wait_while(lambda: len(broker.store.consumers) > 1), *hooks.on_stop]
+        queues = sorted(app.queue_names)
+        return Context().run(drain, broker.awaiting(awaited), queues, app._runner(), hooks, app._gating)
+
+
+def _enter() -> None:
+    _IS_INSIDE.set(True)
+
+
+def _is_inside() -> bool:
+    return _IS_INSIDE.get() or watch_here() is not None  # `app.drain()` runs jobs too
+
+
+def _wait_while(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + _PATIENCE
+    while condition() and time.monotonic() < deadline:
+        time.sleep(_POLL)

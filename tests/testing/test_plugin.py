@@ -1,0 +1,75 @@
+"""The plugin in a project's own pytest run."""
+
+import sys
+
+import pytest
+
+from tests.docs.reader import Reader
+
+PROJECT = """
+import sys
+import unittest
+
+import pytest
+
+from dibs import Dibs
+
+app = Dibs()
+
+
+@app.task
+def welcome(): ...
+
+
+@pytest.fixture
+def user():
+    yield welcome.enqueue()
+    welcome.enqueue()
+
+
+def test_nothing_happens_unless_requested(request, tmp_path):
+    assert "dibs.testing" not in sys.modules
+    assert not [name for name in request.fixturenames if "dibs" in name]
+
+
+@pytest.mark.parametrize("repeat", range(2))
+def test_earlier_fixtures_are_inside(user, dibs_sandbox, repeat):
+    assert [job.id for job in dibs_sandbox.enqueued()] == [user.id]
+
+
+class TestOverride:
+    @pytest.fixture
+    def dibs_sandbox(self, user, dibs_sandbox):
+        dibs_sandbox.eager = True
+        return dibs_sandbox
+
+    def test_eager(self, user, dibs_sandbox):
+        assert welcome.enqueue().status() == user.status() == "done"
+
+
+class AsyncCase(unittest.IsolatedAsyncioTestCase):
+    def setUp(self):
+        from dibs.testing import Sandbox
+
+        self.sandbox = self.enterContext(Sandbox())
+
+    async def test_advance(self):
+        job = await welcome.using(delay=60).aenqueue()
+        self.sandbox.advance(60)
+        self.assertEqual(await job.astatus(), "done")
+
+
+def test_the_broker_is_restored():
+    assert app.url.startswith("sqlite:")
+"""
+
+
+@pytest.mark.slow
+def test_a_project_that_uses_the_fixture_never_touches_its_real_queue(tmp_path):
+    (tmp_path / "test_project.py").write_text(PROJECT)
+    runner = "import dibs, pytest; raise SystemExit(pytest.main())"  # as under `manage.py test`
+
+    output = Reader(tmp_path).run(sys.executable, "-c", runner, "-p", "no:randomly", "--basetemp=temp")
+
+    assert "6 passed" in output
+    assert not (tmp_path / "dibs.db").exists()
