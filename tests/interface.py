@@ -24,8 +24,10 @@ def _names():
     yield from _function("dibs.dashboard.dashboard", dashboard)
     yield from _function("dibs.otel.instrument", instrument)
     if hasattr(dibs, "TaskOptions"):  # the released version has no Sentry, and lists the options as parameters
-        from dibs import sentry
+        from dibs import sentry, testing
 
+        for name in testing.__all__:
+            yield from _class(f"dibs.testing.{name}", getattr(testing, name))
         yield from _function("dibs.sentry.instrument", sentry.instrument)
         task = dibs.Dibs("memory://").task(interface)
         for name in dibs.TaskOptions.__optional_keys__:

@@ -45,6 +45,8 @@ FLOORS = {
     "dibs.sentry": 4,
     "dibs.worker": 5,
     "dibs.trial": 5,
+    "dibs.testing": 5,
+    "dibs.pytest_plugin": 6,
     "dibs.dashboard": 6,
     "dibs.demo": 6,
     "dibs.top": 6,
@@ -60,10 +62,11 @@ RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "schedules", "admin", "broker")
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
+    "pytest": ("dibs.pytest_plugin",),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file.
-    "sqlite3": ("dibs.brokers.sqlite", "dibs.brokers.rabbitmq.ledger", "dibs.ledger"),
+    "sqlite3": ("dibs.brokers.sqlite", "dibs.brokers.rabbitmq.ledger", "dibs.ledger", "dibs.testing.transactions"),
 }
 #: What every file may import besides the standard library.
 EVERYWHERE = {"msgspec"}

@@ -28,7 +28,13 @@ NOTICE = "<!-- Generated from the source by `make reference`. Do not edit. -->"
 #: These come first; the rest of `dibs.__all__` follows by name.
 _MAIN = ("Dibs", "TaskOptions", "Task", "Job", "current_job", "CurrentJob")
 #: Public, but not imported from `dibs` itself.
-_ELSEWHERE = ("dibs.dashboard.dashboard", "dibs.otel.instrument", "dibs.sentry.instrument")
+_ELSEWHERE = (
+    "dibs.dashboard.dashboard",
+    "dibs.otel.instrument",
+    "dibs.sentry.instrument",
+    "dibs.testing.Sandbox",
+    "dibs.testing.EnqueuedJob",
+)
 #: Members that exist for the worker.
 _INTERNAL = {
     "Dibs": {"broker", "declared", "hooks", "listeners", "read_result"},

@@ -1,4 +1,7 @@
-"""dibs: a work queue for Python that keeps its promises."""
+"""dibs: a work queue for Python that keeps its promises.
+
+PYTEST_DONT_REWRITE: without this marker, pytest warns if dibs was imported before its plugin is loaded.
+"""
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo

@@ -15,6 +15,7 @@ from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker
 from dibs.client.gating import Gating, require_ledger
 from dibs.client.queues import Queues, QueueType
+from dibs.client.registry import Registry
 from dibs.client.schedules import Schedules
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
@@ -53,6 +54,7 @@ AroundHook = TypeVar(
     "AroundHook", bound=Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 )
 EnqueueHook = TypeVar("EnqueueHook", bound=Callable[[dict[str, Any]], object])
+APPS: Registry[Dibs] = Registry()
 
 
 @habits.explain_attributes(habits.APP_ATTRIBUTES)
@@ -116,6 +118,7 @@ class Dibs:
         if find_task is not None:
             self._accept_hook(find_task, "the task's name")
             self._queues.add_tasks(options.queue)
+        APPS.add(self)
 
     # Registering
 
@@ -524,7 +527,8 @@ class Dibs:
         """Run a worker in child processes for the duration of a `with` or `async with` block.
 
         Entering waits until the worker is ready. The worker repeats the imports that registered the tasks and hooks.
-        It is restarted if it crashes, and exits if this process is killed. Inside a worker, nothing is started.
+        It is restarted if it crashes, and exits if this process is killed. Inside a worker or a test's `Sandbox`,
+        nothing is started.
 
         Args:
             queues: consume only these; by default all queues of the app.
@@ -549,6 +553,7 @@ class Dibs:
             self,
             self._origins,
             () if self._find_task else self._tasks,
+            is_sandboxed=lambda: bool(APPS.sandboxes),
             url=self._connection.absolute_url,
             queues=queues,
             processes=processes,

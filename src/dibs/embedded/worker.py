@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 
 import msgspec
@@ -19,10 +19,19 @@ from dibs.errors import BadOption, UsageError
 class EmbeddedWorker:
     """Runs a worker for the duration of a `with` or `async with` block."""
 
-    def __init__(self, app: object, origins: Origins, tasks: Collection[str], **options: object) -> None:
+    def __init__(
+        self,
+        app: object,
+        origins: Origins,
+        tasks: Collection[str],
+        *,
+        is_sandboxed: Callable[[], bool],
+        **options: object,
+    ) -> None:
         self._app = app
         self._origins = origins
         self._tasks = tasks
+        self._is_sandboxed = is_sandboxed
         self._options = options
         self._monitor: Monitor | None = None
         for name, value in options.items():
@@ -56,7 +65,7 @@ class EmbeddedWorker:
     def _start(self) -> Monitor | None:
         if self._monitor is not None:
             raise UsageError("This worker is already running. Call app.worker() again for a second one.")
-        if may_start_worker():
+        if not self._is_sandboxed() and may_start_worker():
             options = self._options | import_options(self._app, self._origins)
             self._monitor = Monitor(Launch(os.getpid(), options, tuple(self._tasks)))
         return self._monitor

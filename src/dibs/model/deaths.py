@@ -36,7 +36,7 @@ class DeadJob(msgspec.Struct, frozen=True, kw_only=True):
     headers: dict[str, Any] = {}
     #: None if another program sent the message without a time.
     enqueued_at: dt.datetime | None = None
-    died_at: dt.datetime = msgspec.field(default_factory=lambda: dt.datetime.now(dt.UTC))
+    died_at: dt.datetime = msgspec.field(default_factory=lambda: dt.datetime.fromtimestamp(now_ms() / 1000, dt.UTC))
 
     def __repr__(self) -> str:
         """Leave out the error, the tags and the headers, which may be private."""

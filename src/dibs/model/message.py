@@ -6,7 +6,7 @@ import datetime as dt
 import functools
 import os
 import time
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -119,9 +119,17 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     returns: int | None = 0
 
 
+class _Clock(Protocol):
+    def time_ns(self) -> int: ...
+
+
+#: `dibs.testing` replaces it for the duration of a test.
+clock: _Clock = time
+
+
 def now_ms() -> int:
     """Return the time in ms since 1970, the form in which stores keep times."""
-    return time.time_ns() // 1_000_000
+    return clock.time_ns() // 1_000_000
 
 
 def to_datetime(ms: int | None) -> dt.datetime | None:

@@ -73,15 +73,8 @@ class MemoryBroker:
 
     def send(self, messages: Sequence[Message]) -> Merged:
         """Hand messages over, all or none. See `Broker.send`."""
-        for message in messages:
-            if len(message.body) > _CAPABILITIES.body_bytes:
-                raise MessageTooLarge(
-                    f"Message {message.id} has {len(message.body)} bytes; at most {_CAPABILITIES.body_bytes} fit."
-                )
         with self._store.open() as store:
-            taken = [message.id for message in messages if store.find(message.id)]
-            if taken or len({message.id for message in messages}) < len(messages):
-                raise JobExists(f"Job ids already in use: {', '.join(taken) or 'twice in one call'}.", ids=taken)
+            self._check(messages)
             merged = {}
             for message in messages:
                 entry = Entry(message, next(store.numbers))
@@ -91,6 +84,17 @@ class MemoryBroker:
                     merged[message.id] = job_id
         self._store.wake()
         return merged or None
+
+    def _check(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            if len(message.body) > _CAPABILITIES.body_bytes:
+                raise MessageTooLarge(
+                    f"Message {message.id} has {len(message.body)} bytes; at most {_CAPABILITIES.body_bytes} fit."
+                )
+        with self._store.open() as store:
+            taken = [message.id for message in messages if store.find(message.id)]
+            if taken or len({message.id for message in messages}) < len(messages):
+                raise JobExists(f"Job ids already in use: {', '.join(taken) or 'twice in one call'}.", ids=taken)
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""

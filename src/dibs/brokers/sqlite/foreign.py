@@ -46,7 +46,7 @@ def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, 
     with translated(path):
         _check_file(connection, path)
         cursor.execute("PRAGMA wal_autocheckpoint = 0")
-        has_begun = _begin(connection, cursor)
+        has_begun = join_transaction(connection, cursor)
         try:
             if not _lock_tables(cursor):
                 check_owner(cursor, path, may_share=may_share)
@@ -113,7 +113,7 @@ def _create_tables(cursor: sqlite3.Cursor) -> None:
     cursor.execute("RELEASE dibs_tables")
 
 
-def _begin(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
+def join_transaction(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
     """Begin a transaction where the module would do so by itself; tell whether that was needed."""
     if connection.in_transaction:
         return False
