@@ -1,0 +1,41 @@
+"""The gate as a part of a move's source: the unique and limited jobs that wait."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator, Sequence
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+from dibs.brokers.rabbitmq.gate.operations import RabbitGate
+from dibs.brokers.rabbitmq.gate.taker import Taker
+from dibs.moving.ends import Piece, apart
+
+
+class GateSource:
+    """Used by one thread."""
+
+    def __init__(self, gate: RabbitGate) -> None:
+        self._gate = gate
+        self._coordinator: Coordinator | None = None
+        #: Set during `take`. The `hold` of each piece is its assignment.
+        self.taker: Taker | None = None
+
+    def take(self, queues: Sequence[str], state: PurgeState) -> Generator[list[Piece]]:
+        """Yield batches of jobs. See `Source.take`."""
+        self._coordinator = self._coordinator or self._gate.stand_by()
+        if self._coordinator is None:
+            return
+        with contextlib.closing(Taker(self._gate.context, self._coordinator, queues, state)) as taker:
+            self.taker = taker
+            try:
+                while jobs := taker.take():
+                    pieces = [Piece(message=job.message, hold=job, is_doubtful=job.hold.returns > 0) for job in jobs]
+                    yield from apart(pieces)
+            finally:
+                self.taker = None
+
+    def close(self) -> None:
+        """Resign, if this process became the owner."""
+        if self._coordinator is not None:
+            self._coordinator.close()

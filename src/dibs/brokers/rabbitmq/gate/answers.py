@@ -1,0 +1,74 @@
+"""Answers questions from the owner's state: the counts of queues, the use of limits, and why a job waits."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import assert_never
+
+import msgspec
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
+from dibs.brokers.rabbitmq.gate.roster import Roster
+
+#: No job starts while a report is made. So a report is reused for one second per this many jobs.
+_JOBS_PER_SECOND = 10_000
+
+
+class Answers:
+    """Reads the state, and never changes it."""
+
+    def __init__(self, backlog: Backlog, roster: Roster) -> None:
+        self._backlog = backlog
+        self._roster = roster
+        self._report = GateReport(limits=[])
+        #: The time, number of jobs and limits for which `_report` was made.
+        self._reported_at = self._reported_jobs = 0
+        self._reported_numbers: object = None
+
+    def answer(self, question: Question, overrides: Mapping[str, int], now: int, *, is_full: bool) -> Answer:
+        """Answer a question. `overrides` has the numbers that were set by hand."""
+        match question.topic:
+            case "counts":
+                return Answer(question.id, counts=self._count_ready(now))
+            case "report":
+                report = self._make_report(overrides, now)
+                return Answer(question.id, report=msgspec.structs.replace(report, is_full=is_full))
+            case "blockers":
+                return Answer(question.id, blockers=self._find_blockers(question.job_id, overrides, now))
+            case _:
+                assert_never(question.topic)
+
+    def _count_ready(self, now: int) -> dict[str, int]:
+        """A job in an unreported order still counts. Otherwise `--burst` could end just before it arrives."""
+        received = {token for peer in self._roster.peers.values() for token in peer.report.holds}
+        jobs = self._backlog.jobs.values()
+        return dict(Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received))
+
+    def _make_report(self, overrides: Mapping[str, int], now: int) -> GateReport:
+        jobs, numbers = self._backlog.jobs.values(), (self._roster.declared_limits(), overrides)
+        lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
+        if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
+            self._report = make_report((self._group(job, now) for job in jobs), *numbers)
+            self._reported_at, self._reported_jobs, self._reported_numbers = now, len(jobs), numbers
+        return self._report
+
+    def _find_blockers(self, job_id: str, overrides: Mapping[str, int], now: int) -> list[Blocker]:
+        jobs, holders = self._backlog.jobs, self._roster.holders
+        waiting = next((job for job in self._backlog.find(job_id) if job.token not in holders), None)
+        if waiting is None:
+            return []
+        held = (self._group(jobs[token], now) for token in holders if token in jobs)
+        running = (group for group in held if group.status == "running")
+        return find_blockers(self._group(waiting, now), running, {**self._roster.declared_limits(), **overrides})
+
+    def _group(self, job: GatedJob, now: int) -> Group:
+        message, holders = job.message, self._roster.holders.get(job.token)
+        if holders and any(peer.holds[job.token].keys for peer in holders):
+            return Group(job.keys, message.task or "", message.queue, "running", message.id)
+        status: PurgeState = "ready" if job.is_due(now) else "delayed"
+        since = max(job.place // 1_000_000, message.due or 0)
+        return Group(job.keys, message.task or "", message.queue, status, message.id, since=since)

@@ -1,0 +1,93 @@
+"""Sends questions to the gate's owner. It has its own connection, because an alarm blocks any that publishes."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from msgspec.structs import replace
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.amqp.probe import Probe
+from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
+from dibs.brokers.rabbitmq.gate.inbox import open_inbox
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, Question, Signal, Topic, to_reports
+from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.errors import BrokerBusy
+from dibs.model.message import new_id
+from dibs.model.url import Address
+
+
+class Asker:
+    """Thread-safe."""
+
+    def __init__(self, address: Address, names: Names) -> None:
+        self._names = names
+        self._probe = Probe()
+        self._inbox: asyncio.Task[str] | None = None
+        self._pending: dict[str, asyncio.Future[Answer | None]] = {}
+        self._alarm: str | None = None
+        self.link = Link(address, "gate-asker", on_open=self._on_open)
+
+    def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
+        """Return the owner's answer, or None if there is no owner. Raises a `BrokerError` otherwise."""
+        return self.link.run(partial(self._ask, topic, job_id), timeout, "asking about unique and limited jobs")
+
+    def close(self) -> None:
+        """Disconnect."""
+        self.link.close(is_heard=self._alarm is None)
+
+    # The methods below run on the I/O thread.
+
+    def _on_open(self, connection: Connection) -> None:
+        self._inbox = self._alarm = None
+        connection.watch_alarms(self._on_alarm, partial(self._on_alarm, None))
+
+    def _on_alarm(self, reason: str | None) -> None:
+        self._alarm = reason
+        for answer in self._pending.values():
+            resolve(answer, None)
+
+    def _on_signal(self, signal: Signal) -> None:
+        if isinstance(signal, Answer) and signal.id in self._pending:
+            resolve(self._pending[signal.id], signal)
+
+    async def _ask(self, topic: Topic, job_id: str, connection: Connection) -> Answer | None:
+        self._check_alarm()
+        answer = self._pending[question_id := new_id()] = asyncio.get_running_loop().create_future()
+        asking = asyncio.create_task(self._ask_while_owned(connection, Question("", question_id, topic, job_id)))
+        try:
+            await asyncio.wait([answer, asking], return_when=asyncio.FIRST_COMPLETED)
+            if asking.done():
+                asking.result()
+            self._check_alarm()
+            return answer.result() if answer.done() else None
+        finally:
+            del self._pending[question_id]
+            asking.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
+
+    async def _ask_while_owned(self, connection: Connection, question: Question) -> None:
+        """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
+        while question.id in self._pending:
+            depth = await self._probe.depth(connection, self._names.gate_reports)
+            if depth is None or not depth[1]:
+                return
+            if not question.inbox:
+                question = replace(question, inbox=await self._open_inbox(connection))
+                await publish_confirmed(connection, [to_reports(question, self._names)])
+            await asyncio.sleep(TICK)
+
+    async def _open_inbox(self, connection: Connection) -> str:
+        if self._inbox is None:
+            self._inbox = asyncio.create_task(open_inbox(connection, self._names, self._on_signal))
+        try:
+            return await self._inbox
+        except exceptions.AMQPError:
+            self._inbox = None
+            raise
+
+    def _check_alarm(self) -> None:
+        if self._alarm is not None:
+            raise BrokerBusy(f"{self.link.location} is {self._alarm}, so unique and limited jobs have stopped.")

@@ -1,0 +1,147 @@
+"""The jobs that the owner holds, waiting or running, in a bounded amount of memory.
+
+Bodies and headers go to a temporary SQLite database. It creates its file only when it outgrows its cache.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections import OrderedDict
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.brokers.waitlist import Ticket
+from dibs.model.keys import Keys, read_keys
+from dibs.model.message import Message
+
+#: The owner asks the server for no more jobs once it holds this many, or this many bytes.
+MAX_JOBS, MAX_BYTES = 200_000, 1024**3
+
+_CREATE = """
+PRAGMA cache_size = -65536;
+PRAGMA journal_mode = OFF;
+CREATE TABLE payloads (data BLOB NOT NULL);
+"""
+_INSERT = "INSERT INTO payloads VALUES (?)"
+# Both are served by the rowid.
+_SELECT = "SELECT data FROM payloads WHERE rowid = ?"
+_DELETE = "DELETE FROM payloads WHERE rowid = ?"
+#: Shared by all jobs in memory, and never changed.
+_EMPTY: dict[str, Any] = {}
+
+
+class GatedJob(msgspec.Struct, kw_only=True, gc=False):
+    """The part of a job that stays in memory."""
+
+    token: str
+    place: int
+    is_call: bool
+    keys: Keys
+    #: Without its body, headers, properties and error. `Backlog.load` adds them.
+    message: Message
+    row: int | None
+    size_bytes: int
+    #: Its unacknowledged delivery; None while a copy is on its way back.
+    receipt: object = None
+    #: The owner's tick from which its time until the renewal counts.
+    since: int = 0
+    #: Its renewal was postponed, because it was running.
+    is_spared: bool = False
+    #: It was considered for a merge, and may start.
+    is_admitted: bool = False
+    #: It was cancelled while a worker held it.
+    is_cancelled: bool = False
+
+    @property
+    def ticket(self) -> Ticket:
+        """Its entry for the waitlist."""
+        message = self.message
+        return Ticket(
+            token=self.token,
+            queue=message.queue,
+            keys=self.keys,
+            priority=message.priority,
+            place=self.place,
+            due=message.due,
+            expires=message.expires,
+        )
+
+    def is_due(self, now: int) -> bool:
+        """Tell whether its delay is over."""
+        return (self.message.due or 0) <= now
+
+
+class Backlog:
+    """Used by one thread. Its methods raise `sqlite3.Error` if the temporary file cannot be written."""
+
+    def __init__(self) -> None:
+        #: By token, in the order of `since`.
+        self.jobs: OrderedDict[str, GatedJob] = OrderedDict()
+        #: The tokens of each job id. RabbitMQ does not refuse a duplicate id.
+        self.tokens: dict[str, list[str]] = {}
+        self.size_bytes = 0
+        self._payloads = sqlite3.connect("")  # never committed, so SQLite writes only what exceeds the cache
+        self._payloads.executescript(_CREATE)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether it has reached `MAX_JOBS` or `MAX_BYTES`."""
+        return len(self.jobs) >= MAX_JOBS or self.size_bytes >= MAX_BYTES
+
+    def add(self, message: Message, stamp: Stamp) -> GatedJob:
+        """Add a job whose token is new."""
+        payload = msgspec.msgpack.encode((message.body, message.headers, message.properties, message.error))
+        job = self.jobs[stamp.token] = GatedJob(
+            token=stamp.token,
+            place=stamp.place,
+            is_call=stamp.is_call,
+            keys=read_keys(message.headers) or Keys(),
+            message=replace(
+                message, queue=sys.intern(stamp.queue), body=b"", headers=_EMPTY, properties=_EMPTY, error=None
+            ),
+            row=self._payloads.execute(_INSERT, (payload,)).lastrowid,
+            size_bytes=len(payload),
+        )
+        self.tokens.setdefault(message.id, []).append(job.token)
+        self.size_bytes += job.size_bytes
+        return job
+
+    def load(self, job: GatedJob) -> Message:
+        """Return a job's whole message."""
+        (payload,) = self._payloads.execute(_SELECT, (job.row,)).fetchone()
+        body, headers, properties, error = msgspec.msgpack.decode(payload)
+        return replace(job.message, body=body, headers=headers, properties=properties, error=error)
+
+    def find(self, job_id: str) -> list[GatedJob]:
+        """Return the jobs with this id."""
+        return [self.jobs[token] for token in self.tokens.get(job_id, ())]
+
+    def touch(self, job: GatedJob, tick: int) -> None:
+        """Restart a job's time until its renewal."""
+        job.since = tick
+        self.jobs.move_to_end(job.token)
+
+    def rename(self, job: GatedJob, token: str) -> None:
+        """Give a job another token."""
+        tokens = self.tokens[job.message.id]
+        tokens[tokens.index(job.token)] = token
+        self.jobs[token] = self.jobs.pop(job.token)
+        job.token = token
+
+    def remove(self, job: GatedJob) -> None:
+        """Forget a job."""
+        del self.jobs[job.token]
+        tokens = self.tokens[job.message.id]
+        tokens.remove(job.token)
+        if not tokens:
+            del self.tokens[job.message.id]
+        self.size_bytes -= job.size_bytes
+        self._payloads.execute(_DELETE, (job.row,))
+
+    def close(self) -> None:
+        """Delete the temporary database."""
+        self._payloads.close()

@@ -1,0 +1,153 @@
+"""Adds gated jobs to a consumer. Until the gate is in use, it opens no connection and needs no permission for it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from pika import exceptions
+
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.probe import exists
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.reservation import Reservation
+from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
+from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.topology import GATE
+from dibs.brokers.schedules import Scheduler
+from dibs.errors import AccessRefused
+from dibs.model.backoff import Backoff
+from dibs.model.message import Delivery, Message
+from dibs.schedules.members import Member
+
+if TYPE_CHECKING:
+    from dibs.brokers.rabbitmq.gate.participant import Participant
+
+#: With `ledger=off`, the pause between searches for the gate. The server logs an error for each one that fails.
+_SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
+#: How many round trips it may take to subscribe and receive a plain job, and the limit of that time in seconds.
+_ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
+
+
+class GatedConsumer(RabbitConsumer):
+    """See `Consumer`."""
+
+    def __init__(
+        self, receiver: Receiver, context: GateContext, start_scheduler: Callable[[Member], Scheduler]
+    ) -> None:
+        """Raises as `RabbitConsumer` does."""
+        self._context = context
+        self._participant: Participant | None = None
+        self._reservation = Reservation()
+        self._is_reserving = False
+        self.uses_gate = False
+        super().__init__(
+            receiver, names=context.names, handover_timeout=context.timeout, start_scheduler=start_scheduler
+        )
+        receiver.on_control = self._on_control
+        self._on_control()
+        self._search = None if context.has_ledger else receiver.link.begin(self._search_gate)  # keeps the task alive
+
+    def use_gate(self) -> None:
+        """Join the gate at the next `receive`. Thread-safe."""
+        if not self.uses_gate:
+            self.uses_gate = True
+            self._mailbox.wake()
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """Join the gate with these numbers. See `Consumer.declare_limits`."""
+        self._check_process()
+        self.uses_gate = True
+        self._join().declare_limits(limits)
+
+    def timeout(self) -> float | None:
+        """Return a short time while room is reserved for jobs that may never come."""
+        return PICKUP_TIMEOUT if self._is_reserving else None
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries of both kinds. See `Consumer.receive`."""
+        self._check_process()
+        if not self.uses_gate:
+            plain = self._receiver.receive(limit)
+            # The gate may have been found just now, and the line above has consumed the wake-up.
+            return plain + self._join().take(limit - len(plain)) if self.uses_gate else plain
+        participant, mailbox, reservation, now = self._join(), self._mailbox, self._reservation, time.monotonic()
+        has_plain = reservation.expects_plain(mailbox.overdue_count, now) or mailbox.has_arrivals
+        is_contested = has_plain and participant.has_backlog
+        share = reservation.gated_share(limit) if is_contested else min(limit, participant.arrived_count)
+        plain = self._receiver.receive(limit - share)
+        gated = participant.take(share if is_contested else limit - len(plain))
+        if share < limit:
+            reservation.offer_plain(
+                now + min(PICKUP_TIMEOUT + _ROUND_TRIPS * participant.reporter.latency, _LONGEST_WAIT)
+            )
+        reservation.count(len(gated), len(plain), is_contested=is_contested)
+        self._is_reserving = is_contested and len(gated) + len(plain) < limit
+        if self._is_reserving and (gated or plain):
+            mailbox.wake()  # one of the backlogs may have ended
+        return gated + plain
+
+    def close(self, patience: Callable[[], float] | None = None) -> None:
+        """Also leave the gate. See `Consumer.close`."""
+        participant = None if self.is_closed or os.getpid() != self._pid else self._participant
+        if participant is None or not participant.link.is_alive:
+            super().close(patience)
+            return
+        participant.take(0)
+        leaving = participant.link.begin(participant.leave) if participant.reporter.is_connected else None
+        try:
+            super().close(patience)
+            if leaving is not None:
+                self._finish(participant.link, leaving, patience)
+        finally:
+            participant.close()
+
+    def _dispatch(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[tuple[HeldMessage, Message]],
+    ) -> None:
+        if (participant := self._participant) is not None:
+            gated = (
+                [hold for hold in done if hold.is_gated],
+                [each for each in records if each[0].is_gated],
+                [hold for hold, _ in released if hold.is_gated],
+            )
+            if any(gated):
+                participant.link.post(participant.settle, *gated)
+                done = [hold for hold in done if not hold.is_gated]
+                records = [each for each in records if not each[0].is_gated]
+                released = [each for each in released if not each[0].is_gated]
+        if done or records or released:
+            self._receiver.settle(done, records, released)
+
+    def _join(self) -> Participant:
+        if self._participant is None:
+            from dibs.brokers.rabbitmq.gate.participant import Participant  # noqa: PLC0415 -- most apps never need it
+
+            self._participant = Participant(self._context, self._receiver.queues, self._mailbox)
+        return self._participant
+
+    def _on_control(self) -> None:
+        if self._participant is not None:
+            self._participant.on_control()
+        elif GATE in self._context.control.features:
+            self.use_gate()
+
+    async def _search_gate(self, _: Connection) -> None:
+        for attempt in itertools.count(1):
+            with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both
+                if self.uses_gate or await exists(
+                    await self._receiver.link.connected(), self._context.names.gate_jobs
+                ):
+                    self.use_gate()
+                    return
+            await asyncio.sleep(_SEARCH.delay_after(attempt))

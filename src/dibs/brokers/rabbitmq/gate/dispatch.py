@@ -1,0 +1,91 @@
+"""Assigns waiting jobs to the workers that have room, and to moves and purges."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
+from dibs.brokers.rabbitmq.gate.roster import Peer, Roster
+from dibs.brokers.waitlist import Ticket, Waitlist
+
+#: About the most bytes of jobs that one step loads for its orders, and for its copies.
+STEP_BYTES = 8 * 1024 * 1024
+
+
+class Dispatcher:
+    """The part of the owner that starts jobs."""
+
+    def __init__(self, backlog: Backlog, roster: Roster, waitlist: Waitlist) -> None:
+        self._backlog = backlog
+        self._roster = roster
+        self._waitlist = waitlist
+        self._budget = 0
+
+    def dispatch(self, now: int) -> int | None:
+        """Assign jobs. Return the time at which to call again even if nothing happens."""
+        self._budget = STEP_BYTES
+        peers = self._roster.available()
+        for peer in peers:
+            if peer.selection is not None:
+                self._hand_over(peer, peer.selection)
+        workers = [peer for peer in peers if peer.report.offer.takes is None]
+        self._release(workers, now)
+        queues = _queues_of(workers)
+        startable = {ticket.queue for ticket in self._heads(queues, now)}
+        for peer in workers:
+            _hint(peer, has_more=not startable.isdisjoint(peer.report.offer.queues))
+        if self._budget <= 0:
+            return now
+        return min((at for at in map(self._waitlist.next_time, queues) if at and at > now), default=None)
+
+    def select(self, peer: Peer, now: int, *, is_full: bool) -> None:
+        """Fix the jobs that a move or a purge gets, so that producers cannot keep it going for ever."""
+        queues, is_due = set(peer.report.offer.queues), peer.report.offer.takes == "ready"
+        tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]
+        peer.selection = deque(ticket.token for ticket in sorted(tickets, key=lambda ticket: ticket.place))
+        peer.needs_selection = is_full and bool(tickets)  # unread jobs will take their places
+
+    def _hand_over(self, peer: Peer, selection: deque[str]) -> None:
+        if peer.unseen:
+            return  # one batch at a time
+        while selection and peer.room > 0 and self._budget > 0:
+            job = self._backlog.jobs.get(selection.popleft())
+            if job is not None and job.token not in self._roster.holders:
+                self._assign(peer, job, needs_keys=False)
+        if not (selection or peer.assigned) and peer.room > 0:
+            peer.selection = None
+            _hint(peer, has_more=peer.needs_selection)
+            self._budget = 0  # the next step may have to select again
+
+    def _release(self, workers: Sequence[Peer], now: int) -> None:
+        """Give the best job whose keys have room to the worker with the most room, until one of them runs out."""
+        while self._budget > 0:
+            workers = [peer for peer in workers if peer.room > 0]
+            heads = self._heads(_queues_of(workers), now)
+            if not heads:
+                return
+            ticket = min(heads, key=lambda head: (-head.priority, head.place))
+            serving = (peer for peer in workers if ticket.queue in peer.report.offer.queues)
+            peer = max(serving, key=lambda peer: peer.room)
+            self._assign(peer, self._backlog.jobs[ticket.token], needs_keys=not ticket.is_expired(now))
+
+    def _heads(self, queues: Iterable[str], now: int) -> list[Ticket]:
+        return [ticket for queue in queues if (ticket := self._waitlist.peek(queue, now)) is not None]
+
+    def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
+        keys = replace(job.keys, unique_label="", by_label="") if needs_keys else None  # every report repeats them
+        self._roster.assign(peer, Assignment(job.token, Hold(keys, job.message.returns), self._backlog.load(job)))
+        self._budget -= job.size_bytes
+
+
+def _queues_of(peers: Iterable[Peer]) -> set[str]:
+    return {queue for peer in peers for queue in peer.report.offer.queues}
+
+
+def _hint(peer: Peer, *, has_more: bool) -> None:
+    peer.needs_order |= peer.has_more != has_more
+    peer.has_more = has_more

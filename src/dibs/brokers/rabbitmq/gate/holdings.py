@@ -1,0 +1,69 @@
+"""A worker's side of the protocol: which orders it accepts, and what it reports. It outlives connections."""
+
+from __future__ import annotations
+
+import msgspec
+
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Offer, Order, Report
+
+
+class Holdings:
+    """The gated jobs of one worker. Used by one thread."""
+
+    def __init__(self) -> None:
+        self.inbox = ""
+        self.seen: Number = (0, 0)
+        self.holds: dict[str, Hold] = {}
+        #: The ended tokens that no confirmed report contains.
+        self.ended: set[str] = set()
+        self._serial = 0
+        self._declined: list[str] = []
+        self._lost: set[str] = set()
+
+    def reconnect(self, inbox: str) -> None:
+        """Begin with a new inbox, which no owner knows."""
+        self.inbox, self.seen, self._lost = inbox, (0, 0), set(self.holds)
+
+    def accept(self, order: Order) -> list[Assignment] | None:
+        """Return the jobs of an order that are new here, or None if it is a late order of a former owner."""
+        if order.number <= self.seen:
+            return None
+        self.seen = order.number
+        self._lost.difference_update(order.regained)
+        jobs = [job for job in order.jobs if job.token not in self.holds and job.token not in self.ended]
+        self.holds.update((job.token, job.hold) for job in jobs)
+        return jobs
+
+    def mark_over(self, token: str) -> bool:
+        """Note that a run is over. Return whether the owner must know that before the outcome is stored."""
+        hold = self.holds[token]
+        if hold.keys is None or not hold.keys.skips:
+            return False
+        self.holds[token] = msgspec.structs.replace(hold, is_over=True)
+        return True
+
+    def end(self, token: str) -> None:
+        """End a job. Its outcome must be confirmed by now."""
+        self.give_back(token)
+        self.ended.add(token)
+
+    def give_back(self, token: str) -> None:
+        """Let a job wait again in its old place."""
+        self.holds.pop(token, None)
+        self._lost.discard(token)
+
+    def decline(self, token: str) -> None:
+        """Give back a job that the worker never saw."""
+        self.give_back(token)
+        self._declined.append(token)
+
+    def report(self, offer: Offer) -> Report:
+        """Return the next report."""
+        self._serial += 1
+        declined, self._declined = self._declined, []
+        holds = dict(self.holds)
+        return Report(self.inbox, self._serial, self.seen, offer, holds, list(self.ended), declined, list(self._lost))
+
+    def confirm(self, report: Report) -> None:
+        """Note that the server has stored a report."""
+        self.ended.difference_update(report.ended)

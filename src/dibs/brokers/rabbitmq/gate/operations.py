@@ -1,0 +1,193 @@
+"""`Gate` for RabbitMQ, and the gate's part in counting, cancelling, purging and moving jobs."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from dibs.brokers.gate import Blocker, GateReport, make_report
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
+from dibs.brokers.rabbitmq.gate.asker import Asker
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
+from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
+from dibs.brokers.rabbitmq.queues.topology import GATE
+from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
+from dibs.model.message import now_ms
+from dibs.process.closing import close_with
+
+if TYPE_CHECKING:
+    from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+    from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
+
+#: Seconds that counting waits for the owner, which does not answer while it takes over.
+_COUNT_TIMEOUT = 3.0
+#: With `ledger=off`, seconds between searches for a missing gate. The server logs an error for each.
+_SEARCH_INTERVAL = 60.0
+#: Seconds that `override` waits to read its own entry, and between two checks.
+_ECHO_TIMEOUT, _ECHO_INTERVAL = 5.0, 0.005
+
+
+class RabbitGate:
+    """See `Gate`. It belongs to one process."""
+
+    def __init__(
+        self,
+        context: GateContext,
+        *,
+        ledger: Callable[[], RabbitLedger],
+        read_control: Callable[[], object],
+        write_control: Callable[[list[Entry], str], None],
+        is_used_here: Callable[[], bool],
+    ) -> None:
+        """`read_control` brings `context.control` up to date. `is_used_here` knows this process's own use."""
+        self.context = context
+        self._ledger = ledger
+        self._read_control = read_control
+        self._write_control = write_control
+        self._is_used_here = is_used_here
+        self._is_found, self._searched = False, -math.inf
+        self._lock = threading.Lock()
+        self._asker: Asker | None = None
+
+    def report(self) -> GateReport:
+        """Ask the owner what runs and what waits. See `Gate.report`."""
+        report = make_report((), {}, self.overrides())
+        if not self._is_in_use():
+            return report
+        answer = self._ask("report")
+        if answer is not None and answer.report is not None:
+            report = answer.report
+            if not report.is_full:
+                return report
+        return msgspec.structs.replace(report, unread=(self._depth() or (0, 0))[0])
+
+    def blockers(self, job_id: str) -> list[Blocker]:
+        """Ask the owner why a job waits. See `Gate.blockers`."""
+        self._read_control()
+        answer = self._ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
+        return [] if answer is None else answer.blockers
+
+    def overrides(self) -> dict[str, int]:
+        """Return the numbers in the control stream. See `Gate.overrides`."""
+        self._read_control()
+        return dict(self.context.control.limits)
+
+    def override(self, name: str, running: int | None) -> None:
+        """Store a number in the control stream. See `Gate.override`."""
+        self._write_control([LimitSet(name, running)], f"setting the limit {name!r}")
+        self._read_control()
+        deadline = time.monotonic() + _ECHO_TIMEOUT
+        while self.context.control.limits.get(name) != running and time.monotonic() < deadline:
+            time.sleep(_ECHO_INTERVAL)
+
+    def ready_counts(self) -> dict[str, int] | None:
+        """Return the number of due gated jobs by queue, or None if no owner answers."""
+        if not self._is_in_use():
+            return {}
+        try:
+            answer = self._open_asker().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
+        except AccessRefused:
+            return {}
+        except (BrokerError, UsageError):  # under gevent there is no thread for the question
+            return None
+        return None if answer is None else answer.counts
+
+    def estimate_ready(self, queues: Collection[str]) -> dict[str, int]:
+        """Count due gated jobs in the ledger. Reading them from their queue would use up its delivery limit."""
+        try:
+            unread, consumers = self._depth() or (0, 0)
+            counts = self._ledger().count_gated(queues) if unread or consumers else {}
+        except (BrokerError, LedgerUnavailable, UsageError):
+            return {}
+        return counts if consumers else {queue: min(count, unread) for queue, count in counts.items()}
+
+    def announce_cancel(self, ids: Collection[str]) -> list[str]:
+        """Tell the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
+
+        The notice keeps a later call from being merged into a cancelled job. Without a gate, the server returns it.
+        """
+        notice = to_jobs(CancelNotice(list(ids), time.time_ns()), self.context.names)
+        publish = partial(publish_confirmed, envelopes=[notice])
+        try:
+            states = self.context.producer().link.run(publish, self.context.timeout, "cancelling jobs")
+        except BrokerError:  # the owner also reads the control stream
+            states = [] if self._is_in_use() else [PublishState.RETURNED]
+        return [] if PublishState.RETURNED in states else sorted(set(self._resolve(ids).values()).difference(ids))
+
+    def purge(self, queue: str) -> int:
+        """Delete the due gated jobs of a queue, and return their number."""
+        if (coordinator := self.stand_by()) is None:
+            return 0
+        from dibs.brokers.rabbitmq.gate.taker import Taker  # noqa: PLC0415 -- most apps never need it
+
+        count = 0
+        with (
+            contextlib.closing(coordinator),
+            contextlib.closing(Taker(self.context, coordinator, [queue], "ready")) as taker,
+        ):
+            while jobs := taker.take():
+                taker.end(jobs)
+                count += len(jobs)
+                if self.context.has_ledger:
+                    self.context.producer().write_entries(
+                        [Dropped([job.message.id for job in jobs], queue, now_ms())]
+                    )
+        return count
+
+    def stand_by(self) -> Coordinator | None:
+        """Become the owner whenever no worker is, until the result is closed. Return None if there is no gate."""
+        self._read_control()
+        if not self._is_in_use():
+            return None
+        from dibs.brokers.rabbitmq.gate.coordinator import Coordinator  # noqa: PLC0415 -- most apps never need it
+
+        self.context.producer().link.run(self.context.declare, self.context.timeout, "declaring the gate's queues")
+        return Coordinator(self.context)
+
+    def close(self) -> None:
+        """Close the connection for questions."""
+        with self._lock:
+            asker, self._asker = self._asker, None
+        if asker is not None:
+            asker.close()
+
+    def _is_in_use(self) -> bool:
+        if self._is_found or self._is_used_here() or GATE in self.context.control.features:
+            return True
+        if not self.context.has_ledger and time.monotonic() - self._searched >= _SEARCH_INTERVAL:
+            self._searched = time.monotonic()
+            self._is_found = self._depth() is not None
+        return self._is_found
+
+    def _depth(self) -> tuple[int, int] | None:
+        """Return the numbers of unread jobs and of the owner's consumers, or None if this user sees no gate."""
+        producer = self.context.producer()
+        count = partial(producer.topology.probe.depth, name=self.context.names.gate_jobs)
+        try:
+            return producer.link.run(count, self.context.timeout, "counting unique and limited jobs")
+        except AccessRefused:
+            return None
+
+    def _resolve(self, ids: Collection[str]) -> dict[str, str]:
+        try:
+            return self._ledger().merged_into(ids)
+        except (LedgerUnavailable, AccessRefused, UsageError):  # the owner still knows its recent merges
+            return {}
+
+    def _ask(self, topic: Topic, job_id: str = "") -> Answer | None:
+        return self._open_asker().ask(topic, job_id, self.context.timeout)
+
+    def _open_asker(self) -> Asker:
+        with self._lock:
+            if self._asker is None:
+                self._asker = Asker(self.context.address, self.context.names)
+                close_with(self, self._asker)
+            return self._asker

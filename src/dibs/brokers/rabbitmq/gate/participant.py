@@ -1,0 +1,231 @@
+"""A worker's gated jobs, from the owner's order to the report of their end.
+
+An end is reported after its retry or dead letter, its ledger entry and its `on_dead` jobs are confirmed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
+from dibs.brokers.rabbitmq.gate.reporter import Reporter
+from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, key_of
+from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.outcomes import OutcomeWriter
+from dibs.brokers.rabbitmq.queues.republisher import Republisher
+from dibs.errors import DibsError
+from dibs.model.message import Delivery, now_ms
+
+#: Seconds for which `Order.has_more` is believed. A live owner repeats it at every tick.
+_HINT_LIFETIME = 2 * TICK
+
+
+class GatedReceipt(HeldMessage):
+    """The receipt of a gated job. It has no session, because the owner holds the message."""
+
+    __slots__ = ()
+    is_gated = True
+
+
+class Participant:
+    """Owns the worker's two connections for the gate."""
+
+    def __init__(self, context: GateContext, queues: Sequence[str], mailbox: Mailbox) -> None:
+        """Connect in the background. `mailbox` wakes the worker and tracks the deliveries that it has taken."""
+        self._context = context
+        self._queues = queues
+        self._mailbox = mailbox
+        #: Guards the next three attributes, which both threads write.
+        self._lock = threading.RLock()
+        self._arrived: deque[tuple[float, Delivery]] = deque()
+        #: How many more jobs the worker wants, and the number in the last report.
+        self._room = self._reported_room = 0
+        self._declared = Offer()
+        self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
+        self._receipts: dict[str, HeldMessage] = {}
+        self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
+        self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
+        self._coordinator: Coordinator | None = None
+        self.reporter = Reporter(context, self)
+        self._holdings = self.reporter.holdings
+        self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """Report these numbers from now on."""
+        self._declared = Offer(limits=dict(limits), declared=time.time_ns())
+        self.link.post(self.reporter.report_soon)
+
+    @property
+    def arrived_count(self) -> int:
+        """The number of deliveries that `take` would return at once."""
+        return len(self._arrived)
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a gated job could start if the worker had room."""
+        return bool(self._arrived) or time.monotonic() < self._has_more_until
+
+    def take(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries, and offer the remaining room to the owner."""
+        with self._lock:
+            deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
+            before, self._room = self._room, limit - len(deliveries)
+            if deliveries:
+                self._mailbox.adopt(deliveries)
+            # Without a backlog the next tick is early enough, so plain jobs cause no reports.
+            if self._room > before and self.has_backlog:
+                self.link.post(self._report_room)
+        return deliveries
+
+    def on_control(self) -> None:
+        """Apply a change of the control stream. Thread-safe."""
+        with contextlib.suppress(DibsError):  # closed meanwhile
+            self.link.post(self._decline_arrived, lambda _, each: each.message.queue in self._context.control.paused)
+        if self._coordinator is not None:
+            self._coordinator.wake()
+
+    def close(self) -> None:
+        """Disconnect, and resign if this worker is the owner."""
+        self.link.close()
+        if self._coordinator is not None:
+            self._coordinator.close()
+
+    # The methods below run on the I/O thread.
+
+    def offer(self) -> Offer:
+        """See `Recipient.offer`."""
+        queues = [queue for queue in self._queues if queue not in self._context.control.paused]
+        with self._lock:
+            self._reported_room = self._room
+            return replace(self._declared, queues=queues, room=self._room)
+
+    def on_connection(self, *, is_open: bool) -> None:
+        """See `Recipient.on_connection`."""
+        if not is_open:
+            self._has_more_until = 0.0
+            self._decline_arrived(lambda *_: True)
+            self._mailbox.mark_lost(self._receipts.values())
+        elif self._coordinator is None:
+            self._coordinator = Coordinator(self._context)
+
+    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+        """See `Recipient.on_order`."""
+        now, had_backlog = time.monotonic(), self.has_backlog
+        with self._lock:
+            if order.has_more is not None:
+                self._has_more_until = now + _HINT_LIFETIME if order.has_more or len(jobs) > self._room else 0.0
+            for job in jobs:
+                if self._room > 0 and job.message.queue not in self._context.control.paused:
+                    self._room -= 1
+                    self._arrived.append((now, self._to_delivery(job)))
+                else:
+                    self._holdings.decline(job.token)
+            if jobs or had_backlog != self.has_backlog:
+                self._mailbox.wake()
+            if jobs:  # before the worker can take them: a job that kills it at once must be counted
+                self.reporter.report_now()
+                asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup, now)
+            elif order.has_more:
+                self._report_room()
+        for token in self._receipts.keys() & order.regained:
+            self._mailbox.mark_redelivered(self._receipts[token])
+        if cancelled := [self._receipts[token] for token in self._receipts.keys() & order.cancelled]:
+            self._decline_arrived(lambda _, delivery: delivery.receipt in cancelled)
+            self._mailbox.mark_cancelled(cancelled)
+
+    def settle(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[HeldMessage],
+    ) -> None:
+        """Finish `done`, publish the replacements in `records`, and give `released` back."""
+        for receipt, record in records:
+            receipt.replacement = replace(record, retried=_token(receipt))
+        over = [*done, *(receipt for receipt, _ in records)]
+        for receipt in over:
+            receipt.is_over = True
+        if sum(self._holdings.mark_over(_token(receipt)) for receipt in over):
+            self.reporter.report_now()
+        self._advance_all(over)
+        for receipt in released:
+            self._holdings.give_back(self._forget(receipt))
+
+    async def leave(self, connection: Connection) -> None:
+        """Give back the unsettled jobs, store the pending outcomes, and send the last report."""
+        self._queues = ()
+        self._decline_arrived(lambda *_: True)
+        self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
+        try:
+            await self._republisher.finish()
+            await self._outcomes.finish()
+            await self._republisher.finish()  # the follow-ups of dead letters
+        finally:
+            self._republisher.give_up()
+        await self.reporter.leave(connection)
+
+    def _report_room(self) -> None:
+        if self._room > self._reported_room:
+            self.reporter.report_soon()
+
+    def _to_delivery(self, job: Assignment) -> Delivery:
+        message = job.message
+        if job.hold.keys is None:  # it has expired by the owner's clock, and must not run without its keys
+            message = replace(message, expires=min(message.expires or 0, now_ms() - 1))
+        receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token))
+        return Delivery(message=message, receipt=receipt, returns=message.returns)
+
+    def _check_pickup(self, arrival: float) -> None:
+        """Give back the jobs that the worker has not taken in time. Another worker may be idle."""
+        with self._lock:
+            if self._arrived and self._arrived[0][0] <= arrival:
+                self._room = 0
+                self._decline_arrived(lambda at, _: at <= arrival)
+
+    def _decline_arrived(self, matches: Callable[[float, Delivery], bool]) -> None:
+        with self._lock:
+            for entry in [entry for entry in self._arrived if matches(*entry)]:
+                self._arrived.remove(entry)
+                self._holdings.decline(self._forget(entry[1].receipt))
+                self._mailbox.wake()  # so that the worker offers its room again
+        self.reporter.report_soon()
+
+    def _advance(self, receipt: HeldMessage) -> None:
+        self._advance_all([receipt])
+
+    def _advance_all(self, receipts: Iterable[HeldMessage]) -> None:
+        """Take the next step of each outcome. Its confirm leads back here."""
+        unrecorded = []
+        for receipt in receipts:
+            if receipt.replacement is None and receipt.entry is None and receipt.follow_ups:
+                receipt.replacement, *receipt.follow_ups = receipt.follow_ups
+            if receipt.replacement is not None:
+                self._republisher.begin(receipt)
+            elif receipt.entry is not None:
+                unrecorded.append(receipt)
+            else:
+                self._holdings.end(self._forget(receipt))
+        if unrecorded:
+            self._outcomes.add(unrecorded)
+
+    def _forget(self, receipt: HeldMessage) -> str:
+        del self._receipts[token := _token(receipt)]
+        self.reporter.report_soon()
+        return token
+
+
+def _token(receipt: HeldMessage) -> str:
+    assert receipt.key is not None  # made in `_to_delivery`
+    return receipt.key[-1]

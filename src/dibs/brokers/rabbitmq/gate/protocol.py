@@ -1,0 +1,157 @@
+"""The gate's messages other than jobs, in msgpack. Readers ignore unknown fields and unknown kinds."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.gate import Blocker, GateReport
+from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.amqp.channel import Envelope
+from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.model.keys import Keys
+from dibs.model.message import Message, new_id
+
+#: Seconds between reports, and between orders, while nothing happens.
+TICK = 1.0
+
+#: An order's number: the owner's term, and a count within that term.
+Number = tuple[int, int]
+Topic = Literal["counts", "report", "blockers"]
+
+
+class _Fields(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The options that all messages share."""
+
+
+class Hold(_Fields, frozen=True):
+    """A job that a worker holds."""
+
+    #: None if the job will not run: it has expired, or is being moved or purged.
+    keys: Keys | None
+    #: How many workers had vanished with the job when it was ordered.
+    returns: int = 0
+    #: Its outcome is being stored, so a new call must not be skipped.
+    is_over: bool = False
+
+
+class Offer(_Fields, frozen=True):
+    """The jobs that a worker wants."""
+
+    #: Without the paused queues.
+    queues: list[str] = []
+    #: How many jobs it wants beyond those that it holds.
+    room: int = 0
+    #: The numbers of the limits in its code, and when it declared them, in ns since 1970.
+    limits: dict[str, int] = {}
+    declared: int = 0
+    #: Set by a move or a purge, which takes the waiting jobs in this state regardless of their keys.
+    takes: PurgeState | None = None
+
+
+class Report(_Fields, frozen=True, tag="report"):
+    """A worker's state. The one with the highest serial number counts."""
+
+    inbox: str
+    serial: int
+    #: The last order that it accepted.
+    seen: Number
+    offer: Offer
+    #: By token. A job that is neither here nor in `ended` waits again.
+    holds: dict[str, Hold] = {}
+    #: The tokens that ended, repeated until a report with them is confirmed.
+    ended: list[str] = []
+    #: The tokens that it gives back because it had no room for them.
+    declined: list[str] = []
+    #: The tokens that it has held since an earlier connection.
+    lost: list[str] = []
+
+
+class Gone(_Fields, frozen=True, tag="gone"):
+    """A worker has left or died. It goes through the queue of reports, so that it follows the worker's last one."""
+
+    inbox: str
+
+
+class Marker(_Fields, frozen=True, tag="marker"):
+    """An owner's message to itself. Its arrival shows that the earlier messages of that queue have been read."""
+
+    owner: str
+    count: int = 0
+
+
+class CancelNotice(_Fields, frozen=True, tag="cancel"):
+    """A cancel request in the queue of jobs, where it precedes the calls that were made after it."""
+
+    ids: list[str]
+    #: As in `Stamp`.
+    place: int
+
+
+class Assignment(_Fields, frozen=True):
+    """A job in an order."""
+
+    token: str
+    hold: Hold
+    message: Message
+
+
+class Order(_Fields, frozen=True, tag="order"):
+    """The owner's message to one worker."""
+
+    number: Number
+    jobs: list[Assignment] = []
+    #: Whether more jobs wait for room in this worker. None if the owner does not know yet.
+    has_more: bool | None = None
+    #: The worker's tokens that must be cancelled.
+    cancelled: list[str] = []
+    #: The tokens of `Report.lost` that no other worker has.
+    regained: list[str] = []
+
+
+class Question(_Fields, frozen=True, tag="question"):
+    """A request to the owner. It changes nothing, so it may be answered late or twice."""
+
+    inbox: str
+    id: str
+    topic: Topic
+    job_id: str = ""
+
+
+class Answer(_Fields, frozen=True, tag="answer"):
+    """The reply to a question. Only the field of its topic is set."""
+
+    id: str
+    #: The due jobs that no worker has received, by queue.
+    counts: dict[str, int] = {}
+    report: GateReport | None = None
+    blockers: list[Blocker] = []
+
+
+Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer
+_DECODER = msgspec.msgpack.Decoder(Signal)
+
+
+def decode(body: bytes) -> Signal | None:
+    """Decode a message. Return None if it is invalid or of an unknown kind."""
+    try:
+        signal: Signal = _DECODER.decode(body)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return None
+    return signal
+
+
+def to_reports(signal: Report | Gone | Marker | Question, names: Names) -> Envelope:
+    """Address a message to the queue of reports."""
+    return Envelope(names.gate, names.gate_reports, _header(), msgspec.msgpack.encode(signal))
+
+
+def to_jobs(signal: Marker | CancelNotice, names: Names) -> Envelope:
+    """Address a message to the queue of jobs."""
+    return Envelope(names.exchange, names.gate_jobs, _header(), msgspec.msgpack.encode(signal))
+
+
+def _header() -> bytes:
+    return codec.encode({"delivery_mode": 2, "message_id": new_id()})

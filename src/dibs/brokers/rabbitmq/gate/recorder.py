@@ -1,0 +1,46 @@
+"""Writes the owner's merges and cancellations to the ledger, and notifies the processes that wait for those jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
+from dibs.brokers.rabbitmq.amqp.connection import resolve
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.ledger.journal import Record
+from dibs.brokers.rabbitmq.ledger.notifications import Notification
+from dibs.brokers.rabbitmq.queues.producer import Producer
+
+_RECORD_ENTRIES = 500
+#: Seconds after which the owner goes on without the confirm. The journal keeps trying.
+_PATIENCE = 5.0
+
+
+class Recorder:
+    """Runs on the owner's I/O thread."""
+
+    def __init__(self, producer: Callable[[], Producer]) -> None:
+        self._producer = producer
+        #: While one of these is unconfirmed, the ledger is down, and no further confirm is awaited.
+        self._overdue: set[asyncio.Future[None]] = set()
+
+    async def write(self, records: Sequence[tuple[Entry, object]]) -> None:
+        """Store the records of a `Step`."""
+        starts = range(0, len(records), _RECORD_ENTRIES)
+        confirms = [self._send(records[start : start + _RECORD_ENTRIES]) for start in starts]
+        if confirms and all(confirm.done() for confirm in self._overdue):
+            _, self._overdue = await asyncio.wait(confirms, timeout=_PATIENCE)
+
+    def _send(self, records: Sequence[tuple[Entry, object]]) -> asyncio.Future[None]:
+        producer = self._producer()
+        awaited: dict[str, list[Entry]] = {}
+        for entry, queue in records:
+            if isinstance(queue, str) and queue.startswith(f"{producer.topology.names.reply}."):
+                awaited.setdefault(queue, []).append(entry)
+        notifications = [Notification(queue, entries.encode(found)) for queue, found in awaited.items()]
+        confirm: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        body = entries.encode(entry for entry, _ in records)
+        producer.write_record(Record(body, threadsafe_callback(resolve, confirm, None), notifications))
+        return confirm
