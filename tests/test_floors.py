@@ -57,7 +57,7 @@ FLOORS = {
     "dibs": 7,
 }
 #: The layers of the RabbitMQ broker, lowest first.
-RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "schedules", "admin", "broker")
+RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
 #: Who may import what comes from outside. What is not named here nobody imports.
 DRIVERS = {
     "opentelemetry": ("dibs.otel",),
@@ -65,8 +65,14 @@ DRIVERS = {
     "pytest": ("dibs.pytest_plugin",),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
-    # RabbitMQ's ledger is read through an index, which is an SQLite file.
-    "sqlite3": ("dibs.brokers.sqlite", "dibs.brokers.rabbitmq.ledger", "dibs.ledger", "dibs.testing.transactions"),
+    # RabbitMQ's ledger is read through an index, which is an SQLite file. Its gate spools large jobs to one.
+    "sqlite3": (
+        "dibs.brokers.sqlite",
+        "dibs.brokers.rabbitmq.ledger",
+        "dibs.brokers.rabbitmq.gate",
+        "dibs.ledger",
+        "dibs.testing.transactions",
+    ),
 }
 #: What every file may import besides the standard library.
 EVERYWHERE = {"msgspec"}

@@ -100,6 +100,7 @@ class Mover:
                 )
             sink.begin(source.mark)
             self._pause_alike(queues)
+            self._limit_alike()
             self.tally.schedules += move_schedules(self._origin, self._target, queues, copies_declared=True)
             for pieces in source.doubtful(queues):
                 self._carry(source, sink, pieces, None)
@@ -135,6 +136,11 @@ class Mover:
         for info in self._origin.queues(queues):
             if info.is_paused and info.name in queues:
                 self._target.pause(info.name)
+
+    def _limit_alike(self) -> None:
+        """Set the limits in the target that were set by hand in the source."""
+        for name, running in self._origin.gate.overrides().items():
+            self._target.gate.override(name, running)
 
     def _carry(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None) -> None:
         self._make_queues(pieces)

@@ -25,9 +25,8 @@ from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, 
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
-from dibs.brokers.rabbitmq.queues.topology import LOST, Names, Topology
+from dibs.brokers.rabbitmq.queues.topology import GATE, LOST, Names, Topology
 from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
-from dibs.ledger.ledger import Ledger
 from dibs.model import limits, settings
 from dibs.model.facts import Facts
 from dibs.model.message import Message, now_ms
@@ -42,8 +41,10 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters
     from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
     from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
+    from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer
+    from dibs.brokers.rabbitmq.gate.context import GateContext
+    from dibs.brokers.rabbitmq.gate.operations import RabbitGate
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
-    from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
     from dibs.brokers.rabbitmq.queues.producer import Producer
     from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
 
@@ -79,7 +80,9 @@ class RabbitBroker:
         self._lock = threading.RLock()
         self._open_producer: Producer | None = None
         self._inherited: Producer | None = None
-        self._consumers: list[RabbitConsumer] = []
+        self._consumers: list[GatedConsumer] = []
+        self._open_gate: RabbitGate | None = None
+        self._has_sent_gated = False
 
     @property
     def location(self) -> str:
@@ -105,41 +108,39 @@ class RabbitBroker:
         )
         self._known.update(names)
 
-    def send(self, messages: Sequence[Message]) -> None:
-        """Hand messages over. See `Broker.send`."""
+    def send(self, messages: Sequence[Message], *, merges: bool = True) -> None:
+        """Hand messages over. See `Broker.send`. A move turns `merges` off."""
         if not messages:
             return
         for message in messages:
             if message.headers:
                 limits.check_headers(message)
         producer = self._producer()
-        batch = batch_of(messages, self._names, reply_to=self.reply_queue)
-        self._known |= batch.queues
+        batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
+        is_gated = GATE in batch.queues
+        self._known |= batch.queues - {GATE} if is_gated else batch.queues
         self._check_sizes(batch, producer)
         if self._has_ledger:
             batch.records = enqueued_by(messages, producer.journal.withdrawn)
         producer.publish(batch, self._timeout)
+        self._has_sent_gated |= is_gated
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""
         del connection, messages
         raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
 
-    def consume(self, queues: Sequence[str], *, limit: int) -> RabbitConsumer:
+    def consume(self, queues: Sequence[str], *, limit: int) -> GatedConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""
-        from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer  # noqa: PLC0415
+        from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer  # noqa: PLC0415
         from dibs.brokers.rabbitmq.queues.receiver import Receiver  # noqa: PLC0415
         from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
 
-        topology = Topology(self._names, self._types, may_declare=self._may_declare)
         streams = self._streams if self._has_ledger else None
+        topology = Topology(self._names, self._types, may_declare=self._may_declare, streams=streams)
         receiver = Receiver(self._address, topology, queues, limit, self._producer, streams)
-        consumer = RabbitConsumer(
-            receiver,
-            names=self._names,
-            handover_timeout=self._timeout,
-            start_scheduler=partial(RabbitScheduler, receiver),
-        )
+        context = self._gate_context(receiver.control or self._control)
+        consumer = GatedConsumer(receiver, context, partial(RabbitScheduler, receiver))
         self._known.update(queues)
         self._consumers = [*(known for known in self._consumers if not known.is_closed), consumer]
         return consumer
@@ -153,17 +154,16 @@ class RabbitBroker:
         producer = self._producer()
         count = partial(self._count, producer.topology.probe, wanted)
         counts = producer.link.run(count, self._timeout, "counting messages")
-        paused: frozenset[str] = frozenset()
-        if self._has_ledger:
-            paused = producer.link.run(self._paused, self._timeout, "reading the paused queues")
+        paused = self._read_control()
+        gated, is_exact = self._count_gated(counts)
         return [
             QueueInfo(
                 name=queue,
-                ready=ready,
+                ready=ready + gated.get(queue, 0),
                 running=None,
                 delayed=None,
                 dead=dead,
-                consumers=consumers,
+                consumers=consumers if is_exact else 0,  # see `are_drained`
                 is_paused=queue in paused,
             )
             for queue, (ready, consumers, dead) in counts.items()
@@ -203,7 +203,7 @@ class RabbitBroker:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""
         if state == "delayed":
             raise UsageError("RabbitMQ can't purge delayed messages: all queues share the same delay queues.")
-        count = self._purge(queue, self._names.stored(queue))
+        count = self.gate.purge(queue) + self._purge(queue, self._names.stored(queue))
         self._record(Purged(queue, now_ms()))
         return count
 
@@ -217,12 +217,30 @@ class RabbitBroker:
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Ask for jobs to be cancelled: the worker that has one, or gets it, does it. See `Broker.cancel`."""
-        if ids:
-            self._order([Cancel(list(ids), now_ms())], f"cancelling {len(ids)} jobs")
+        pending = list(ids)
+        while pending:  # a second time for the jobs of merged calls
+            self._order([Cancel(pending, now_ms())], f"cancelling {len(pending)} jobs")
+            pending = self.gate.announce_cancel(pending)
         return dict.fromkeys(ids, "requested")
 
     @property
-    def ledger(self) -> Ledger:
+    def gate(self) -> RabbitGate:
+        """The operator's side of unique and limited jobs. See `Broker.gate`."""
+        with self._own_lock():
+            if self._open_gate is None:
+                from dibs.brokers.rabbitmq.gate.operations import RabbitGate  # noqa: PLC0415
+
+                self._open_gate = RabbitGate(
+                    self._gate_context(self._control),
+                    ledger=lambda: self.ledger,
+                    read_control=self._read_control,
+                    write_control=self._order,
+                    is_used_here=lambda: self._has_sent_gated or any(each.uses_gate for each in self._consumers),
+                )
+            return self._open_gate
+
+    @property
+    def ledger(self) -> RabbitLedger:
         """The status and results of jobs. See `Broker.ledger`."""
         if not self._has_ledger:
             raise LedgerUnavailable(
@@ -286,6 +304,7 @@ class RabbitBroker:
             self.queues,
             lambda: self.ledger.workers(),  # noqa: PLW0108 -- asked for when it is needed: there may be none
             self._record,
+            gate=self.gate,
             streams=self._streams if self._has_ledger else None,
             may_declare=self._may_declare,
             timeout=self._timeout,
@@ -299,7 +318,7 @@ class RabbitBroker:
             self._address,
             self._names,
             self._producer,
-            send=self.send,
+            send=partial(self.send, merges=False),
             check=self._check_sizes,
             has_ledger=self._has_ledger,
             timeout=self._timeout,
@@ -311,6 +330,8 @@ class RabbitBroker:
             return
         for consumer in self._consumers:
             consumer.close()
+        if self._open_gate is not None:
+            self._open_gate.close()
         if self._open_ledger is not None:
             self._open_ledger.close()
         if self._open_producer is not None:
@@ -323,12 +344,38 @@ class RabbitBroker:
             if self._open_producer is None or not self._open_producer.link.is_alive:
                 from dibs.brokers.rabbitmq.queues.producer import Producer  # noqa: PLC0415
 
-                patience = min(PATIENCE, self._timeout / 2)
-                topology = Topology(self._names, self._types, may_declare=self._may_declare, patience=patience)
-                self._open_producer = Producer(self._address, topology, self._streams)
+                self._open_producer = Producer(self._address, self._new_topology(), self._streams)
                 close_with(self, self._open_producer)
                 self._following = None  # it ran on the previous producer's thread
             return self._open_producer
+
+    def _new_topology(self) -> Topology:
+        patience, streams = min(PATIENCE, self._timeout / 2), self._streams if self._has_ledger else None
+        return Topology(self._names, self._types, may_declare=self._may_declare, patience=patience, streams=streams)
+
+    def _gate_context(self, control: ControlState) -> GateContext:
+        from dibs.brokers.rabbitmq.gate.context import GateContext  # noqa: PLC0415
+
+        return GateContext(
+            self._address, self._names, self._producer, self._new_topology, control, self._has_ledger, self._timeout
+        )
+
+    def _count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], bool]:
+        """Return the due gated jobs by queue, and False if a consumer here must wait for the owner's count."""
+        if (counts := self.gate.ready_counts()) is not None and not counts:
+            return {}, True
+        consumers = [consumer for consumer in self._consumers if not consumer.is_closed]
+        for consumer in consumers:
+            consumer.use_gate()  # with `ledger=off` it may not have found the gate yet
+        if counts is not None:
+            return counts, True
+        return ({}, False) if consumers else (self.gate.estimate_ready(queues), True)
+
+    def _read_control(self) -> frozenset[str]:
+        """Follow the control stream, and return the paused queues."""
+        if not self._has_ledger:
+            return frozenset()
+        return self._producer().link.run(self._paused, self._timeout, "reading the control stream")
 
     def _own_lock(self) -> threading.RLock:
         """Return the lock under which this process opens what it uses.
@@ -338,6 +385,7 @@ class RabbitBroker:
         if os.getpid() != self._pid:
             self._pid, self._lock = os.getpid(), threading.RLock()
             self._inherited, self._open_producer = self._open_producer, None  # kept: nothing of it is closed
+            self._inherited_gate, self._open_gate = self._open_gate, None
             self._control = ControlState(self._streams, lambda: None)
             self.reply_queue = self.reply_queue if self._reply_pid == self._pid else None
         return self._lock

@@ -17,12 +17,14 @@ import msgspec
 from dibs.brokers.contract import QueueInfo
 from dibs.brokers.rabbitmq.admin.browser import Browsed
 from dibs.brokers.rabbitmq.admin.copier import Copier
+from dibs.brokers.rabbitmq.admin.move_gate import GateSource
 from dibs.brokers.rabbitmq.admin.move_reader import MoveReader
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.probe import exists
+from dibs.brokers.rabbitmq.gate.operations import RabbitGate
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -58,6 +60,7 @@ class RabbitSource:
         workers: Callable[[], list[Snapshot]],
         record: Callable[[entries.Entry], None],
         *,
+        gate: RabbitGate,
         streams: Streams | None,
         may_declare: bool,
         timeout: float,
@@ -67,6 +70,7 @@ class RabbitSource:
         `count` is `Broker.queues`, `workers` is `Ledger.workers`, and `record` writes to the ledger.
         """
         self._names = names
+        self._gated = GateSource(gate)
         self._count = count
         self._workers = workers
         self._record = record
@@ -121,6 +125,8 @@ class RabbitSource:
 
     def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
         """Yield the jobs in a state, by queue. Delayed jobs come by level, the longest first."""
+        if state != "dead":
+            yield from self._gated.take(queues, state)
         match state:
             case "ready":
                 for queue in queues:
@@ -137,9 +143,12 @@ class RabbitSource:
 
     def let_go(self, pieces: Sequence[Piece]) -> list[str]:
         """Acknowledge moved jobs, and return the ids of those that have a cancel request."""
-        reader = self._reader
-        assert reader is not None  # they came out of it
-        self._run(lambda _: reader.let_go([piece.hold.tag for piece in pieces]))
+        if (taker := self._gated.taker) is not None:
+            taker.end([piece.hold for piece in pieces])
+        else:
+            reader = self._reader
+            assert reader is not None  # they came out of it
+            self._run(lambda _: reader.let_go([piece.hold.tag for piece in pieces]))
         for queue in {piece.message.queue for piece in pieces}:
             gone = [piece for piece in pieces if piece.message.queue == queue]
             # Not before they are due: to the ledger it would be another life of theirs that was dropped.
@@ -150,13 +159,17 @@ class RabbitSource:
 
     def give_back(self, pieces: Sequence[Piece]) -> None:
         """Requeue these jobs when the reader ends."""
-        self._refused += [piece.hold for piece in pieces]
+        if self._gated.taker is None:
+            self._refused += [piece.hold for piece in pieces]
 
     def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
-        """Do nothing: they go back, and are flagged."""
+        """Flag gated jobs. The server flags the others when it requeues them."""
+        if (taker := self._gated.taker) is not None:
+            taker.doubtful.update(piece.hold.token for piece in pieces)
 
     def close(self) -> None:
         """Close the connection."""
+        self._gated.close()
         self._link.close()
 
     def _take(

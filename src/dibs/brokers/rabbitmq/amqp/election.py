@@ -75,17 +75,24 @@ class Candidate(Link):
 
 
 async def subscribe(
-    channel: Channel, queue: str, on_message: Callable[[int, bytes, bytes], object], *, prefetch: int = MAX_PREFETCH
+    channel: Channel,
+    queue: str,
+    on_message: Callable[[int, bytes, bytes], object],
+    *,
+    prefetch: int = MAX_PREFETCH,
+    priority: int = 0,
 ) -> None:
     """Consume on a candidate's connection, and close its socket if the server ends the channel or the consumer.
 
-    `on_message` gets the delivery tag, the encoded properties and the body.
+    `on_message` gets the delivery tag, the encoded properties and the body. A consumer receives messages only
+    while those of a higher `priority` are full.
     """
     await channel.call(channel.raw.basic_qos, prefetch_count=prefetch)
     channel.raw.add_on_cancel_callback(lambda _: channel.connection.abort())
     await channel.call(
         channel.raw.basic_consume,
         queue=queue,
+        arguments={"x-priority": priority} if priority else None,
         on_message_callback=lambda _, method, header, body: on_message(method.delivery_tag, header.data, body),
     )
     channel.check()

@@ -18,9 +18,13 @@ import msgspec
 from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.codec import ENCODER
 from dibs.model.headers import TAGS, user_headers
+from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import visible_tags
 from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn, Run
+
+#: In the headers of an entry, this marks a unique or limited job. Its keys could reveal private arguments.
+GATED = "dibs-gated"
 
 
 class Enqueued(msgspec.Struct, frozen=True, tag=0, array_like=True):
@@ -185,7 +189,41 @@ class InUse(msgspec.Struct, frozen=True, tag=20, array_like=True):
     feature: str
 
 
-Entry = Enqueued | Ended | Noted | Replayed | Dropped | Purged | Cancel | Pause | Moved | Began | Interrupted | InUse
+class Merged(msgspec.Struct, frozen=True, tag=30, array_like=True):
+    """A call of a unique task was merged into a job. A `Dropped` entry removes the call from the lists."""
+
+    id: str
+    into: str
+    at: int
+    #: The job's values after the merge.
+    due: int | None
+    priority: int
+    expires: int | None
+
+
+class LimitSet(msgspec.Struct, frozen=True, tag=31, array_like=True):
+    """In `dibs.control`: a limit's number was set by hand, or reset to None. The last entry counts."""
+
+    name: str
+    running: int | None
+
+
+Entry = (
+    Enqueued
+    | Ended
+    | Noted
+    | Replayed
+    | Dropped
+    | Purged
+    | Cancel
+    | Pause
+    | Moved
+    | Began
+    | Interrupted
+    | Merged
+    | LimitSet
+    | InUse
+)
 
 #: Begins a msgpack array of up to 15; so many of them are written together at the most, or about so many bytes.
 _FEW, _MOST_FEW, _MOST_BYTES = 0x90, 1000, 64 * 1024
@@ -329,11 +367,16 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: 
 
 def _visible_headers(message: Message) -> str | None:
     if message.task is not None and not message.is_private and (headers := user_headers(message.headers)):
-        data = ENCODER.encode(headers | {TAGS: message.tags})
+        data = ENCODER.encode(headers | {TAGS: message.tags} | _gated_mark(message))
         if len(data) <= BODY_BYTES:
             return data.decode()
     return _tags_header(message)
 
 
 def _tags_header(message: Message) -> str | None:
-    return ENCODER.encode({TAGS: tags}).decode() if (tags := visible_tags(message)) else None
+    headers = _gated_mark(message) | ({TAGS: tags} if (tags := visible_tags(message)) else {})
+    return ENCODER.encode(headers).decode() if headers else None
+
+
+def _gated_mark(message: Message) -> dict[str, object]:
+    return {} if read_keys(message.headers) is None else {GATED: True}

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Began, Ended, Enqueued, Interrupted, Noted
+from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued, Interrupted, Merged, Noted
 from dibs.ledger.tags import read_headers
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
@@ -60,6 +60,7 @@ class JobHistory:
         "keep",
         "log",
         "lost",
+        "merge",
         "note",
         "priority",
         "progress",
@@ -111,6 +112,8 @@ class JobHistory:
         self.dropped = 0
         #: The newest retry.
         self.retry: Ended | None = None
+        #: The last call that was merged into this job.
+        self.merge: Merged | None = None
         #: Further outcomes, which count if a replay turns out to precede them.
         self.ends: list[Ended] = []
         #: Progress and log, each with its time.
@@ -138,8 +141,13 @@ class JobHistory:
     @property
     def is_rare(self) -> bool:
         """Whether it has state that the columns of `dibs_jobs` cannot hold."""
-        said = self.retry or self.ends or self.progress or self.log or self.begun
+        said = self.retry or self.ends or self.progress or self.log or self.begun or self.merge
         return bool(said or self.replayed or self.dropped or self.was_interrupted)
+
+    @property
+    def is_gated(self) -> bool:
+        """Whether it is unique or limited."""
+        return self.headers is not None and f'"{GATED}":true' in self.headers
 
     @property
     def last_run(self) -> RunRow | None:
@@ -235,6 +243,13 @@ class JobHistory:
         if at > self.dropped and at >= _second(self.enqueued):
             self.dropped = at
 
+    def apply_merge(self, merge: Merged) -> None:
+        """Bring the job forward, after all other entries: its enqueue may be recorded later than the merge."""
+        if merge.at >= (self.enqueued or 0):
+            self.priority, self.expires = merge.priority, merge.expires
+            if merge.at >= max(self.replayed, self.retry.at if self.retry else 0):
+                self.due = merge.due
+
     def is_gone(self, now: int, purged: int, dropped: int) -> bool:
         """Tell whether the job must no longer be shown.
 
@@ -247,8 +262,8 @@ class JobHistory:
                 if not (purged or self.dropped):
                     return False
                 said = max(self.enqueued or 0, self.replayed, self.retry.at if self.retry else 0)
-                # A purge spares delayed jobs. A failed enqueue does not.
-                return max(said, self.due or 0) <= purged or said <= self.dropped
+                # A purge spares delayed jobs, and drops gated ones by id. A failed enqueue spares none.
+                return (max(said, self.due or 0) <= purged and not self.is_gated) or said <= self.dropped
             case 3:
                 ended = self.ended or 0
                 return ended <= dropped or bool(self.dropped and (self.enqueued or ended) <= self.dropped)

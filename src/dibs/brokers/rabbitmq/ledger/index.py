@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, rows, statistics
+from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.entries import (
     Began,
     Cancel,
@@ -28,6 +28,8 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Entry,
     Interrupted,
     InUse,
+    LimitSet,
+    Merged,
     Moved,
     Noted,
     Pause,
@@ -150,7 +152,7 @@ class Index:
         self._connection.execute("PRAGMA journal_mode = WAL")
         with self._transaction():
             schema.create(self._connection)
-            for statement in _TABLES:
+            for statement in (*_TABLES, *merges.TABLES):
                 self._connection.execute(statement)
             self._connection.execute(
                 "INSERT INTO dibs_index VALUES (?, ?, 0, NULL)", (indexfile.VERSION, self._stream)
@@ -246,6 +248,9 @@ class Index:
             match entry:
                 case Began() | Enqueued() | Ended() | Noted() | Interrupted():
                     words.append((entry.id, entry))
+                case Merged():
+                    merges.store(self._connection, entry)
+                    words.append((entry.into, entry))
                 case Replayed():
                     words += [(job_id, entry) for job_id in entry.ids]
                 case Dropped(ids=None):
@@ -256,7 +261,7 @@ class Index:
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause() | InUse():
+                case Cancel() | Pause() | LimitSet() | InUse():
                     pass  # belongs into the other stream
                 case Moved():
                     pass  # each of them has told that it was handed over
@@ -285,8 +290,13 @@ class Index:
                 job.add_interrupted(entry)
             elif isinstance(entry, Replayed):
                 job.add_replayed(entry.at, entry.queue)
+            elif isinstance(entry, Merged):
+                job.merge = entry
             elif isinstance(entry, Dropped):
                 job.add_dropped(entry.at)
+        for job in books.values():
+            if job.merge is not None:
+                job.apply_merge(job.merge)
         ends = [(entry, books[job_id]) for job_id, entry in words if isinstance(entry, Ended)]
         statistics.count(self._connection, ends, now)
         self._store(books.values(), now)
@@ -408,6 +418,7 @@ class Index:
         ids = [job_id for (job_id,) in self._connection.execute(_OVER, (now, _PRUNED))]
         if ids:
             self._store(self._load(ids).values(), now)
+        merges.forget(self._connection, self._gone - _MOST_GONE)
         self._connection.execute(_FORGET_GONE, (self._gone - _MOST_GONE,))
 
 

@@ -10,10 +10,11 @@ import time
 import weakref
 from collections.abc import Callable, Collection
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import msgspec
 
+from dibs.brokers.rabbitmq.ledger import merges
 from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -48,6 +49,10 @@ _PLACE = "SELECT next FROM dibs_index"
 # Served by the primary key.
 _BESIDE = "SELECT id, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _GONE = "SELECT id FROM dibs_index_beside WHERE gone IS NOT NULL AND id IN (SELECT value FROM json_each(?))"
+# Served by dibs_delayed.
+_GATED = "SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = ? AND due BETWEEN ? AND ?"
+
+_T = TypeVar("_T")
 
 
 class _Question(NamedTuple):
@@ -109,22 +114,37 @@ class RabbitLedger:
         """Return all that is known of a job. See `Ledger.job`."""
         self.refresh()
         follower = self._follower()
-        found = follower.ask(lambda connection: tables.job(connection, id))
+        found = follower.ask(lambda connection: tables.job(connection, merges.resolve(connection, [id]).get(id, id)))
         if found is None or found.status not in _WAITING:
             return found
         told = self._replies().call_roll(self._timeout)
-        stream, enqueued = self._streams.names.control, found.enqueued
-        asked = follower.run(lambda connection: cancel_asked(connection, stream, id, enqueued))
+        stream, job_id, enqueued = self._streams.names.control, found.id, found.enqueued
+        asked = follower.run(lambda connection: cancel_asked(connection, stream, job_id, enqueued))
         found = msgspec.structs.replace(found, cancel_asked=asked)
-        running = _running(told)[0].get(id)
+        running = _running(told)[0].get(job_id)
         return found if running is None else _as_running(found, *running)
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
         running, _ = _running(self._replies().call_roll(self._timeout))
         self.refresh()  # afterwards, so that a job that a worker no longer reports has most likely ended here
-        found = self._follower().ask(lambda connection: tables.find(connection, ids))
-        return {job.id: _as_running(job, *running[job.id]) if job.id in running else job for job in found}
+        found = self._follower().ask(lambda connection: _follow_merges(connection, ids, _find))
+        return {
+            asked: _as_running(job, *running[job.id]) if job.id in running else job for asked, job in found.items()
+        }
+
+    def merged_into(self, ids: Collection[str]) -> dict[str, str]:
+        """Return the id of the unique job for each of these calls that was merged."""
+        self.refresh()
+        return self._follower().ask(lambda connection: merges.resolve(connection, ids))
+
+    def count_gated(self, queues: Collection[str]) -> dict[str, int]:
+        """Return the number of unique and limited jobs that are due and have not ended, by queue."""
+        self.refresh()
+        times = tables.PARKED, tables.PARKED + now_ms()
+        return self._follower().ask(
+            lambda connection: {queue: connection.execute(_GATED, (queue, *times)).fetchone()[0] for queue in queues}
+        )
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of jobs. See `Ledger.jobs`.
@@ -195,7 +215,7 @@ class RabbitLedger:
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over. See `Ledger.endings`."""
         self.refresh()
-        return self._follower().ask(lambda connection: tables.endings(connection, ids))
+        return self._follower().ask(lambda connection: _follow_merges(connection, ids, tables.endings))
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what was recorded by minute and queue. See `Ledger.minutes`."""
@@ -274,10 +294,11 @@ class RabbitLedger:
         self.refresh()
         follower = self._follower()
         ids = {question.id for question in asked}
-        place, endings, known, gone = follower.ask(lambda connection: _look_up(connection, ids))
+        place, merged, endings, known, gone = follower.ask(lambda connection: _look_up(connection, ids))
         later = []
         for question in asked:
             job_id, future, is_ours = question
+            job_id = merged.get(job_id, job_id)
             if job_id in endings:
                 if future.set_running_or_notify_cancel():
                     future.set_result(endings[job_id])
@@ -301,12 +322,29 @@ def _weakly(callback: Callable[[str], None]) -> Callable[[str], None]:
 
 def _look_up(
     connection: sqlite3.Connection, ids: Collection[str]
-) -> tuple[int, dict[str, Ending], set[str], set[str]]:
+) -> tuple[int, dict[str, str], dict[str, Ending], set[str], set[str]]:
     """Return how far the index is, how those of these jobs ended that are over, which are known, and which were."""
     place = int(connection.execute(_PLACE).fetchone()[0])
+    merged = merges.resolve(connection, ids)
+    ids = {merged.get(job_id, job_id) for job_id in ids}
     listed = json.dumps(list(ids))
     known, gone = ({job_id for (job_id,) in connection.execute(each, (listed,))} for each in (_KNOWN, _GONE))
-    return place, tables.endings(connection, ids), known, gone
+    return place, merged, tables.endings(connection, ids), known, gone
+
+
+def _follow_merges(
+    connection: sqlite3.Connection,
+    ids: Collection[str],
+    look_up: Callable[[sqlite3.Connection, Collection[str]], dict[str, _T]],
+) -> dict[str, _T]:
+    """Look up jobs by id. A merged call gets the value of its job."""
+    jobs = {job_id: job_id for job_id in ids} | merges.resolve(connection, ids)
+    found = look_up(connection, set(jobs.values()))
+    return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+
+
+def _find(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, JobInfo]:
+    return {job.id: job for job in tables.find(connection, ids)}
 
 
 def _ready_since(connection: sqlite3.Connection, queues: Collection[str], running: Collection[str]) -> dict[str, int]:

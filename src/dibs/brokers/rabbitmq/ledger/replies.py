@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import time
 import uuid
@@ -26,7 +27,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
 from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
@@ -93,8 +94,8 @@ class Replies:
         self._setting_up: asyncio.Task[None] | None = None
         self._is_set_up = asyncio.Event()
         self._waiting: dict[str, list[Future[Ending | None]]] = {}
-        #: Recent outcomes, oldest first.
-        self._remembered: OrderedDict[str, Ended] = OrderedDict()
+        #: Recent outcomes and merges, oldest first.
+        self._remembered: OrderedDict[str, Ended | Merged] = OrderedDict()
         self._remembered_bytes = 0
         self._watcher = ResultWatcher(streams, self._on_ended, self._on_unreadable)
         #: Roll calls that go on, by what they are marked with.
@@ -157,7 +158,7 @@ class Replies:
     def _fail(self, ids: Collection[str], why: DibsError) -> None:
         for job_id in tuple(ids):
             for future in self._waiting.pop(job_id, ()):
-                if future.set_running_or_notify_cancel():
+                if not future.done() and future.set_running_or_notify_cancel():
                     future.set_exception(why)
 
     async def _set_up(self, connection: Connection) -> None:
@@ -200,8 +201,8 @@ class Replies:
         offset: int | None = None,
     ) -> None:
         told = self._remembered.get(id) if offset is None else None
-        may_come_again = told is not None and told.outcome == "dead"  # by a replay: the stream knows
-        if told is not None and not may_come_again:
+        may_come_again = isinstance(told, Ended) and told.outcome == "dead"  # by a replay: the stream knows
+        if isinstance(told, Ended) and not may_come_again:
             _resolve(future, _ending_of(told))
             return
         self._link.ask()
@@ -211,6 +212,22 @@ class Replies:
         )
         if may_come_again or offset is not None or self._since is None or made is None or made <= self._since:
             self._watcher.look_for(id, since=made or 0, offset=offset)
+        if isinstance(told, Merged):
+            self._follow_merge(told)
+
+    def _follow_merge(self, merge: Merged) -> None:
+        """Also wait for the job that does a call's work. After an owner's crash, the call may still run itself."""
+        for future in self._waiting.get(merge.id, ()):
+            if future not in (futures := self._waiting.setdefault(merge.into, [])):
+                futures.append(future)
+                # That job notifies only the process that enqueued it. The merge's time is of another clock.
+                self._watcher.look_for(merge.into, since=min(merge.at, made_at(merge.id) or merge.at))
+                future.add_done_callback(functools.partial(self._leave_merge, merge))
+
+    def _leave_merge(self, merge: Merged, future: Future[Ending | None]) -> None:
+        with contextlib.suppress(DibsError):  # closed meanwhile
+            for job_id in (merge.id, merge.into):
+                self._link.post(self._leave, job_id, future)
 
     def _leave(self, id: str, future: Future[Ending | None]) -> None:  # noqa: A002
         futures = self._waiting.get(id, [])
@@ -223,20 +240,23 @@ class Replies:
         mark = codec.decode(properties.data).get("correlation_id")
         if mark is None:
             for entry in entries.decode(body):
-                if isinstance(entry, Ended) and entry.is_final:
+                if isinstance(entry, Merged) or (isinstance(entry, Ended) and entry.is_final):
                     self._on_ended(entry)
         elif mark in self._calls:
             self._calls[mark].take(body)
 
-    def _on_ended(self, entry: Ended) -> None:
+    def _on_ended(self, entry: Ended | Merged) -> None:
         self._remember(entry)
+        if isinstance(entry, Merged):
+            self._follow_merge(entry)
+            return
         futures = self._waiting.pop(entry.id, None)
         if futures is not None:
             self._watcher.forget(entry.id)
             for future in futures:
                 _resolve(future, _ending_of(entry))
 
-    def _remember(self, entry: Ended) -> None:
+    def _remember(self, entry: Ended | Merged) -> None:
         """Cache an outcome. Evicted ones are searched in the stream."""
         before = self._remembered.pop(entry.id, None)
         if before is not None:
@@ -339,7 +359,7 @@ def made_at(id: str) -> int | None:  # noqa: A002
 
 
 def _resolve(future: Future[Ending | None], ending: Ending | None) -> None:
-    if future.set_running_or_notify_cancel():
+    if not future.done() and future.set_running_or_notify_cancel():
         future.set_result(ending)
 
 
@@ -353,5 +373,7 @@ def _ending_of(entry: Ended) -> Ending:
             return Ending(status="cancelled")
 
 
-def _bytes_of(entry: Ended) -> int:
+def _bytes_of(entry: Ended | Merged) -> int:
+    if isinstance(entry, Merged):
+        return 500
     return 500 + len(entry.result or b"") + len(entry.error or "") + sum(map(len, entry.log))

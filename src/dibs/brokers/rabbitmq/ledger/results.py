@@ -14,7 +14,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Merged, Replayed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
@@ -33,10 +33,10 @@ class ResultWatcher:
     def __init__(
         self,
         streams: Streams,
-        on_ended: Callable[[Ended], None],
+        on_ended: Callable[[Ended | Merged], None],
         on_refused: Callable[[Collection[str], BaseException], None],
     ) -> None:
-        """`on_ended` gets each outcome found. `on_refused` gets the job ids if the stream is missing or forbidden."""
+        """`on_ended` gets outcomes and merges. `on_refused` gets the ids if the stream is missing or forbidden."""
         self._streams = streams
         self._stream = streams.names.ledger
         self._on_ended = on_ended
@@ -143,6 +143,13 @@ class ResultWatcher:
                 if isinstance(entry, Ended):
                     if entry.id in self._wanted and entry.is_final:
                         self._found.setdefault(entry.id, []).append(entry)
+                elif isinstance(entry, Merged) and entry.id in self._wanted:
+                    self._on_ended(entry)
+                elif isinstance(entry, Enqueued) and entry.id in self._found:  # the id may have had an earlier job
+                    second = entry.enqueued // 1000 * 1000
+                    self._found[entry.id] = [
+                        end for end in self._found[entry.id] if (end.enqueued or second) >= second
+                    ]
                 elif isinstance(entry, Replayed):
                     for job_id in self._found.keys() & entry.ids:
                         self._found[job_id] = [end for end in self._found[job_id] if end.at >= entry.at]
@@ -153,6 +160,8 @@ class ResultWatcher:
             for entry in entries.decode(body):
                 if isinstance(entry, Ended) and entry.id in wanted and entry.is_final:
                     self._tell(entry)
+                elif isinstance(entry, Merged) and entry.id in wanted:
+                    self._on_ended(entry)
 
     def _tell(self, entry: Ended) -> None:
         if entry.id in self._wanted:

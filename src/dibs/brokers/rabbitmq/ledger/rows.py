@@ -8,8 +8,9 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Ended
+from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
+from dibs.ledger.tables import PARKED
 
 #: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
 COLUMNS = (
@@ -18,6 +19,7 @@ COLUMNS = (
 )  # fmt: skip
 _ATTRIBUTES = tuple("is_private" if name == "private" else name for name in COLUMNS)
 _all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
+_DUE = COLUMNS.index("due")
 
 
 class Beside(msgspec.Struct, frozen=True, array_like=True):
@@ -33,6 +35,7 @@ class Beside(msgspec.Struct, frozen=True, array_like=True):
     columns: tuple[Any, ...] | None = None
     begun: list[Beginning] = []
     was_interrupted: bool = False
+    merge: Merged | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -46,11 +49,17 @@ def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHist
     job.indexed_headers = None if seq is None else job.headers
     if job.state == DELAYED:
         job.state = READY
+        if job.due is not None and job.due >= PARKED and job.is_gated:
+            job.due = job.due - PARKED or None
     job.seq = seq
     return job
 
 
 def to_columns(a: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
+    if a.state == READY and a.is_gated:  # parked, as in the SQLite broker
+        row = [DELAYED, *_all_but_state(a)]
+        row[_DUE] = PARKED + (a.due or 0)
+        return tuple(row)
     state = DELAYED if a.state == READY and a.due is not None and a.due > now else a.state
     return (state, *_all_but_state(a))
 
@@ -61,6 +70,7 @@ def add_beside(job: JobHistory, beside: Beside) -> None:
     job.retry, job.ends = beside.retry, list(beside.ends)
     job.progress, job.log = beside.progress, beside.log
     job.begun, job.had_begun = list(beside.begun), bool(beside.begun)
+    job.merge = beside.merge
     job.was_interrupted = beside.was_interrupted
 
 
@@ -83,5 +93,6 @@ def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
             columns,
             job.begun,
             job.was_interrupted,
+            job.merge,
         )
     )

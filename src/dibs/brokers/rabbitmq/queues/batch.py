@@ -13,8 +13,18 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, HIGH_PRIORITY, LEVELS, LONGEST_DELAY, Names, steps_until
+from dibs.brokers.rabbitmq.queues.stamp import address_to_gate, new_stamp
+from dibs.brokers.rabbitmq.queues.topology import (
+    DELAY_STEP,
+    GATE,
+    HIGH_PRIORITY,
+    LEVELS,
+    LONGEST_DELAY,
+    Names,
+    steps_until,
+)
 from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain
+from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import DEAD_SUFFIX
 
@@ -131,10 +141,18 @@ class PublishBatch:
         return why
 
 
-def batch_of(messages: Sequence[Message], names: Names, *, reply_to: str | None = None) -> PublishBatch:
+def batch_of(
+    messages: Sequence[Message],
+    names: Names,
+    *,
+    reply_to: str | None = None,
+    is_call: bool = False,
+    retried: str | None = None,
+) -> PublishBatch:
     """Address messages to their queues, through the delay levels if they are due later.
 
-    `reply_to` is the queue on which this process receives outcomes.
+    `reply_to` is the queue on which this process receives outcomes. A unique or limited job goes to the gate;
+    `is_call` and `retried` are for its stamp.
 
     Raises:
         BadOption: a delay is too long.
@@ -143,6 +161,11 @@ def batch_of(messages: Sequence[Message], names: Names, *, reply_to: str | None 
     addresses = {queue: names.route(queue, 0) for queue in {message.queue for message in messages}}
     envelopes, later = [], {}
     for index, message in enumerate(messages):
+        if message.headers and read_keys(message.headers) is not None:
+            stamp = new_stamp(message.queue, is_call=is_call, retried=retried)
+            envelopes.append(address_to_gate(message, stamp, names, f"{nonce}-{index}", reply_to))
+            addresses[GATE] = names.exchange, names.gate_jobs
+            continue
         exchange, key = addresses[message.queue]
         if message.due is not None and (steps := steps_until(message.due)):
             if steps.bit_length() > LEVELS:

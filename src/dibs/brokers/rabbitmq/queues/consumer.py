@@ -14,6 +14,7 @@ from typing import Any, assert_never
 import msgspec
 
 from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
 from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
@@ -136,6 +137,14 @@ class RabbitConsumer:
                         ]
                 case _:
                     assert_never(outcome)
+        self._dispatch(done, records, released)
+
+    def _dispatch(
+        self,
+        done: Sequence[HeldMessage],
+        records: Sequence[tuple[HeldMessage, Replacement]],
+        released: Sequence[tuple[HeldMessage, Message]],
+    ) -> None:
         self._receiver.settle(done, records, released)
 
     def _reply_to(self, message: Message) -> str | None:
@@ -174,24 +183,26 @@ class RabbitConsumer:
         receiver = self._receiver
         if receiver.link.trouble is None:
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
-            self._finish(patience or (lambda: math.inf))
+            self._finish(receiver.link, receiver.link.begin(receiver.finish), patience)
             self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
         receiver.link.close()
         self._mailbox.close()
 
-    def _finish(self, patience: Callable[[], float]) -> None:
+    def _finish(
+        self, link: Link, storing: concurrent.futures.Future[None], patience: Callable[[], float] | None
+    ) -> None:
         """Wait until pending outcomes are stored. During an alarm the server accepts none."""
-        storing, began = self._receiver.link.begin(self._receiver.finish), time.monotonic()
+        began = time.monotonic()
         while not storing.done():
             waited = time.monotonic() - began
-            left = min(self._timeout, max(_LAST_MOMENT, waited + patience())) - waited
+            left = min(self._timeout, max(_LAST_MOMENT, waited + (patience() if patience else math.inf))) - waited
             if left <= 0:
                 storing.cancel()
                 _log.warning("Outcomes could not be stored in time; their jobs run again.")
                 return
             concurrent.futures.wait([storing], min(left, _LOOK))
         with contextlib.suppress(BrokerError):  # see `_run`
-            self._receiver.link.wait(storing, 0.0, "storing outcomes")
+            link.wait(storing, 0.0, "storing outcomes")
 
     def _run(self, work: Callable[[Connection], Coroutine[Any, Any, None]], timeout: float, doing: str) -> None:
         try:

@@ -42,11 +42,13 @@ class Replacement(msgspec.Struct, frozen=True):
     is_optional: bool = False
     #: The ledger records it as a new job.
     is_new_job: bool = False
+    #: For the retry of a gated job: the token that it replaces.
+    retried: str | None = None
 
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes it."""
         if self.death is None:
-            batch = batch_of([self.message], names)
+            batch = batch_of([self.message], names, retried=self.retried)
             if self.is_new_job:
                 batch.records = enqueued_by([self.message])
             return batch
@@ -70,6 +72,8 @@ class HeldMessage:
         "session",
         "tag",
     )
+    #: Whether the gate's owner holds the message instead of this consumer.
+    is_gated = False
 
     def __init__(self, key: Key | None, generation: int = 0) -> None:
         self.key = key

@@ -36,6 +36,8 @@ class Mailbox:
         #: How many more deliveries the worker wanted in its last `take`.
         self._room = 0
         self._error: DibsError | None = None
+        #: How often `check_overdue` found overdue deliveries.
+        self.overdue_count = 0
 
     def put(self, deliveries: Iterable[Delivery]) -> None:
         """Add deliveries and wake the worker."""
@@ -57,6 +59,17 @@ class Mailbox:
             self._cancelled |= self._find_cancelled(deliveries)
             self._room = limit - len(deliveries)
         return deliveries
+
+    @property
+    def has_arrivals(self) -> bool:
+        """Whether `take` would return a delivery."""
+        return bool(self._arrived)
+
+    def adopt(self, deliveries: Sequence[Delivery]) -> None:
+        """Track deliveries that the worker has taken from the gate."""
+        with self._lock:
+            self._taken.update((delivery.receipt, delivery) for delivery in deliveries)
+            self._cancelled |= self._find_cancelled(deliveries)
 
     def remove(self, holds: Sequence[HeldMessage]) -> list[tuple[bool, bool]]:
         """Remove settled deliveries. Return for each whether its outcome is accepted, and whether it was lost."""
@@ -97,10 +110,11 @@ class Mailbox:
             self._lost.pop(hold, None)
             self._wake()
 
-    def mark_cancelled(self) -> None:
-        """Tell the worker about new cancel requests for its deliveries."""
+    def mark_cancelled(self, holds: Iterable[HeldMessage] = ()) -> None:
+        """Tell the worker about new cancel requests: those in the control stream, and those for `holds`."""
         with self._lock:
             cancelled = self._find_cancelled(self._taken.values())
+            cancelled |= {hold: self._taken[hold] for hold in holds if hold in self._taken}
             if cancelled.keys() - self._cancelled.keys():
                 self._cancelled |= cancelled
                 self._wake()
@@ -120,6 +134,7 @@ class Mailbox:
                 if (rest := self._arrived[0][0] + patience - time.monotonic()) > 0:
                     return rest, []
                 self._room = 0
+                self.overdue_count += 1
             return 0.0, [delivery for _, delivery in self._arrived]
 
     def withdraw(self, matches: Callable[[Delivery], bool]) -> list[Delivery]:

@@ -36,6 +36,7 @@ from dibs.brokers.rabbitmq.queues.subscription import Subscription, serve_apart
 from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import Snapshot
+from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message
 from dibs.model.url import Address
 
@@ -83,6 +84,8 @@ class Receiver:
         self.has_ledger = streams is not None
         self.worker = f"{socket.gethostname()}:{os.getpid()}"
         self.control = None if streams is None else ControlState(streams, self._apply_control)
+        #: Is called on the I/O thread after each change of `control`.
+        self.on_control: Callable[[], object] = bool
         self.mailbox: Mailbox = Mailbox(self.control)
         self.settlement = Settlement(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
@@ -221,6 +224,9 @@ class Receiver:
             session.take(hold, tag)
             if received.is_again or message.returns:
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
+            if message.headers and read_keys(message.headers) is not None:  # an older version replayed or moved it
+                self.settlement.settle((), [(hold, Replacement(message))])
+                continue
             arrived.append(Delivery(message=message, receipt=hold, returns=returns))
         if subscription.is_paused or session is not subscription.session:
             unwanted = [(delivery.receipt, delivery.message) for delivery in arrived]
@@ -318,6 +324,7 @@ class Receiver:
         if self.control is None or self._is_stopped:
             return
         self.mailbox.mark_cancelled()
+        self.on_control()
         paused = self.control.paused
         for queue, subscription in self._subscriptions.items():
             if subscription.is_paused == (queue in paused):

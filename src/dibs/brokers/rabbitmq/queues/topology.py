@@ -6,6 +6,7 @@ Each is declared once per connection. An existing queue is never changed or dele
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import logging
 import re
@@ -19,9 +20,12 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
 from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
 from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe
-from dibs.brokers.rabbitmq.ledger.streams import LedgerNames
-from dibs.errors import BadName, BrokerUnavailable, QueueMismatch
+from dibs.brokers.rabbitmq.ledger import control
+from dibs.brokers.rabbitmq.ledger.entries import InUse
+from dibs.brokers.rabbitmq.ledger.streams import LedgerNames, Streams
+from dibs.errors import BadName, BrokerUnavailable, LedgerUnavailable, QueueMismatch
 from dibs.model.message import now_ms
 from dibs.model.names import DEAD_SUFFIX
 
@@ -54,6 +58,8 @@ ARGUMENTS: dict[str, dict[str, Any]] = {
 HIGH_PRIORITY = 5
 #: A pseudo-queue. Its dead letters are the delayed messages whose queue no longer exists.
 LOST = "dibs"
+#: A pseudo-queue that stands for the queues of unique and limited jobs, and their name in the control stream.
+GATE = "dibs.gate"
 
 _NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
 
@@ -70,6 +76,9 @@ class Names(LedgerNames):
         self.due = f"{self._prefix}dibs.delay.due"
         self.lost = f"{self._prefix}dibs.delay.lost"
         self.lost_queue = f"{self._prefix}{LOST}{DEAD_SUFFIX}"
+        #: The exchange for the gate's reports and inboxes, and the gate's two queues.
+        self.gate = f"{self._prefix}{GATE}"
+        self.gate_jobs, self.gate_reports = f"{self.gate}.jobs", f"{self.gate}.reports"
 
     def stored(self, queue: str) -> str:
         """Return the name under which the server has `queue`.
@@ -151,7 +160,13 @@ class Topology:
     """Declares queues, and remembers which ones exist."""
 
     def __init__(
-        self, names: Names, types: Mapping[str, str], *, may_declare: bool, patience: float = PATIENCE
+        self,
+        names: Names,
+        types: Mapping[str, str],
+        *,
+        may_declare: bool,
+        patience: float = PATIENCE,
+        streams: Streams | None = None,
     ) -> None:
         """Start with no known queues.
 
@@ -160,6 +175,7 @@ class Topology:
             types: the configured type of each queue. The caller may add more later.
             may_declare: if False, assume that everything exists.
             patience: seconds after which a silent queue counts as unavailable.
+            streams: where a new gate is announced to running workers.
         """
         self.names = names
         self.may_declare = may_declare
@@ -169,6 +185,7 @@ class Topology:
         #: Queues whose declare without arguments succeeded.
         self.classic: set[str] = set()
         self._types = types
+        self._streams = streams
         #: Queues, and dead letters of queues under their own names.
         self._queues: set[str] = set()
         self._levels = 0
@@ -179,7 +196,7 @@ class Topology:
 
     def copy(self) -> Topology:
         """Return a topology with the same settings, for another connection."""
-        return Topology(self.names, self._types, may_declare=self.may_declare)
+        return Topology(self.names, self._types, may_declare=self.may_declare, streams=self._streams)
 
     def forget(self, queues: Iterable[str] | None = None) -> None:
         """Declare these queues (by default all), the exchanges and the delay levels again at their next use."""
@@ -243,7 +260,23 @@ class Topology:
     async def _ensure_queue(self, connection: Connection, queue: str) -> None:
         async with self._declaring_queue[queue]:
             if queue not in self._queues:
-                await self._declare_queue(connection, queue)
+                await (self._declare_gate(connection) if queue == GATE else self._declare_queue(connection, queue))
+
+    async def _declare_gate(self, connection: Connection) -> None:
+        """Announce the gate first, so that no crash leaves jobs in a gate of which the workers do not know."""
+        names = self.names
+        if self._streams is not None and await self.probe.depth(connection, names.gate_reports) is None:
+            with contextlib.suppress(LedgerUnavailable):  # workers with unique or limited tasks join without it
+                await control.order(connection, self._streams, [InUse(GATE)])
+        await self._declare_or_adopt(connection, names.gate_jobs, ARGUMENTS["quorum"])
+        await self.probe.declare(connection, names.gate_reports, QUORUM | SINGLE_CONSUMER)
+        await self._ensure_exchanges(connection)
+        channel = await Channel.open(connection)
+        await channel.call(channel.raw.exchange_declare, exchange=names.gate, durable=True)
+        for queue, exchange in ((names.gate_reports, names.gate), (names.gate_jobs, names.exchange)):
+            await channel.call(channel.raw.queue_bind, queue=queue, exchange=exchange, routing_key=queue)
+        await channel.close()
+        self._queues.add(GATE)
 
     async def _declare_queue(self, connection: Connection, queue: str) -> None:
         """Declare and bind a queue, then its dead letters.

@@ -59,6 +59,7 @@ class Marks(msgspec.Struct, frozen=True, kw_only=True, rename=lambda name: f"dib
     died: int | None = None
     worker: str | None = None
     put: str | None = None
+    gate: dict[str, Any] | None = None
     original: dict[str, Any] = {}
 
 
@@ -103,6 +104,7 @@ _CHECKS: dict[str, Callable[[Any], bool]] = {
     "dibs-died": _is_time,
     "dibs-worker": _is_text,
     "dibs-put": _is_text,
+    "dibs-gate": lambda value: isinstance(value, dict),
     "dibs-original": _is_original,
 }
 
@@ -129,7 +131,14 @@ class Received(msgspec.Struct, frozen=True):
         )
 
 
-def encode(message: Message, put: str, death: Death | None = None, *, reply_to: str | None = None) -> bytes:
+def encode(
+    message: Message,
+    put: str,
+    death: Death | None = None,
+    *,
+    reply_to: str | None = None,
+    gate: dict[str, Any] | None = None,
+) -> bytes:
     """Encode a message's properties.
 
     Args:
@@ -137,8 +146,9 @@ def encode(message: Message, put: str, death: Death | None = None, *, reply_to: 
         put: a nonce that identifies this publish.
         death: set for a dead letter.
         reply_to: this process's reply queue. The message's own `reply_to` wins.
+        gate: the stamp of a job for the gate's queue.
     """
-    is_plain = death is None and _optional_values(message) == _DEFAULTS
+    is_plain = death is None and gate is None and _optional_values(message) == _DEFAULTS
     if is_plain and (plain := fastpath.encode(message, put, reply_to)) is not None:
         return plain
     kept, original = _split(message)
@@ -154,6 +164,10 @@ def encode(message: Message, put: str, death: Death | None = None, *, reply_to: 
     }
     properties |= {name: str(message.properties[name]) for name in _CARRIED if name in message.properties}
     own = _own_headers(message, put, death)
+    if gate is not None:
+        own["dibs-gate"] = gate
+        if (priority := properties.pop("priority")) != DEFAULT_PRIORITY:  # the gate's queue must keep its order
+            original["priority"] = priority
     if original:
         own["dibs-original"] = original
     data = codec.encode({**properties, "headers": {**kept, **own}})
