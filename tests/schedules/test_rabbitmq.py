@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pika
 import pytest
 
-from dibs import BadOption, Every
+from dibs import BadOption, Every, Limit
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, tracker
 from dibs.brokers.rabbitmq.schedules.state import Elected, State
@@ -96,7 +96,7 @@ def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(s
     until(lambda: list(stored(app)) == ["note"])
     stage.advance(minutes=1)
 
-    assert stage.drain(app, 2) == [FIRST, SECOND]
+    assert sorted(stage.drain(app, 2)) == [FIRST, SECOND]
 
 
 def test_opening_the_log_reads_only_from_its_last_checkpoint_and_ignores_garbage(stage, monkeypatch):
@@ -133,6 +133,20 @@ def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeyp
     stage.advance(minutes=1)
 
     until(lambda: history(app) == ["00:01 running", "00:02 skipped"])
+
+
+def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, quick_search, monkeypatch):
+    app = stage.app(schedule=MINUTELY, limit=Limit("paper", running=1))
+    app.control.pause("default")
+    stage.start(app).consumer.declare_limits({"paper": 1})
+    until(lambda: stored(app))
+    stage.advance(minutes=1)
+
+    searches = count_calls(monkeypatch, tracker.Tracker, "_find_missing")
+    until(lambda: len(searches) > tracker._MISSES + 1)
+    stage.advance(minutes=1)
+
+    until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
 
 
 def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(stage, quick_search):

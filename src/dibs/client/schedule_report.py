@@ -20,18 +20,10 @@ from dibs.task import AnyTask
 def describe(broker: Broker | None, records: Sequence[Record], tasks: Mapping[str, AnyTask]) -> list[ScheduleInfo]:
     """Describe schedules. Without a broker or access to its ledger, jobs appear as the workers last recorded them."""
     if broker is not None and (ids := [job_id for record in records for job_id in _open_ids(record)]):
-        if not broker.capabilities.has_ledger:
-            records = [_without_outcomes(record) for record in records]
         with suppress(BrokerError):
             jobs, is_exact = broker.ledger.find(ids), broker.capabilities.is_ledger_exact
             records = [_refresh(record, jobs, is_exact=is_exact) for record in records]
     return [_describe(record, tasks) for record in records]
-
-
-def _without_outcomes(record: Record) -> Record:
-    for job_id in record.unfinished():
-        record = record.with_tick(job_id, status="enqueued")
-    return record
 
 
 def _open_ids(record: Record) -> list[str]:
@@ -42,12 +34,14 @@ def _open_ids(record: Record) -> list[str]:
 def _refresh(record: Record, jobs: Mapping[str, JobInfo], *, is_exact: bool) -> Record:
     name = record.name
     for job_id in _open_ids(record):
-        if job := jobs.get(job_id):
+        if (job := jobs.get(job_id)) and job.id != job_id:  # merged into another job of a unique task
+            record = record.with_tick(job_id, status="skipped")
+        elif job:
             error = summarize_error(None, job.error) if job.error or job.attempt > 1 else None
             unfinished = Ended(name, job_id, "running" if job.status == "running" else "waiting", 0, error)
             record = (ending_of(name, job) or unfinished).change(record) or record
         elif is_exact and job_id in record.unfinished():
-            record = Ended(name, job_id, "gone", 0).change(record) or record
+            record = record.with_tick(job_id, status="gone")
     return record
 
 

@@ -62,7 +62,8 @@ class Candidacy:
             try:
                 await self._take_part(connection)
             except (exceptions.ChannelClosedByBroker, LedgerUnavailable) as error:
-                self.is_over |= self._member.is_burst and not errors.is_down(error)
+                can_declare = errors.code_of(error) == errors.NOT_FOUND and self._receiver.topology.may_declare
+                self.is_over |= self._member.is_burst and not (can_declare or errors.is_down(error))
                 raise
             self.is_over |= self._member.is_burst
         if self.is_over:  # returning would reconnect
@@ -84,13 +85,13 @@ class Candidacy:
             await ballots.received.wait()
         async with asyncio.timeout(_STEP_TIMEOUT):
             log = await ScheduleLog.open(connection, self._names)
-            await log.append([Left("")])  # reading it back proves that the log is read up to this worker's entry
+            await log.flush()
         while token in log.state.members and not ballots.received.is_set():
             log.check()
             await asyncio.sleep(_BURST_POLL)
         if token in log.state.members:
             _log.info("This worker now enqueues the ticks of schedules. worker=%s", receiver.worker)
-            with closing(Tracker(log, receiver.address, outbox.topology, receiver.streams)) as tracker:
+            with closing(Tracker(log, receiver, outbox.topology)) as tracker:
                 await _first_of(Owner(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
 
     async def _prepare(self, connection: Connection) -> None:

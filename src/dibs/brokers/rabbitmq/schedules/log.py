@@ -92,6 +92,11 @@ class ScheduleLog:
         if self._reader is not None:
             await self._reader.reach(await self._reader.end())
 
+    async def flush(self) -> None:
+        """Wait for every confirmed entry, also if this node's replica of the stream lags behind."""
+        async with self._appending:
+            await self._append(Entry([], new_token()))
+
     async def append(
         self, events: Sequence[Event], *, owner: str | None = None, ledger_offset: int = 0
     ) -> list[UsageError]:

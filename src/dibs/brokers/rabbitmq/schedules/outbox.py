@@ -15,11 +15,13 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.queues.batch import batch_of, enqueued_by
-from dibs.brokers.rabbitmq.queues.topology import Topology
+from dibs.brokers.rabbitmq.queues.topology import GATE, Topology
 from dibs.brokers.rabbitmq.schedules.state import Event, Staged, State
 from dibs.brokers.rabbitmq.schedules.topology import log_name
 from dibs.errors import BrokerUnavailable
+from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
+from dibs.schedules.changes import Ended
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -49,7 +51,7 @@ class Outbox:
         self._answers: list[tuple[Message, PublishState]] = []
         #: The jobs that are published and whose answers are not logged yet.
         self._in_flight: set[str] = set()
-        #: The monotonic time of each unconfirmed job's first publish, oldest first.
+        #: The monotonic time of each unconfirmed job's first publish.
         self._attempts: dict[str, float] = {}
         #: Since when each unconfirmed job of a former owner is known.
         self._inherited: dict[str, float] = {}
@@ -84,24 +86,31 @@ class Outbox:
             else:
                 self._fail(message.queue, "The queue is full or has no leader.")
                 events.append(Staged(message.id, "unsent"))
+        if not self._has_ledger:  # nothing more will become known
+            stored = [each.job_id for each in events if isinstance(each, Staged) and each.stage == "stored"]
+            stored += [job_id for job_id, job in state.jobs.items() if job.stage == "stored"]
+            events += [Ended(state.jobs[each].name, each, "enqueued", 0) for each in stored if each in state.jobs]
         return events
 
     async def send(self, state: State) -> None:
         """Publish unsent jobs without waiting for their confirms."""
         now = time.monotonic()
+        self._attempts = {
+            key: at for key, at in self._attempts.items() if key in state.jobs or key in self._in_flight
+        }
         for job_id, since in self._attempts.items():
-            if now - since > _STUCK and (job_id in state.jobs or job_id in self._in_flight):
+            if now - since > _STUCK:
                 raise BrokerUnavailable(f"The server has not accepted job {job_id} within {_STUCK:g} s.")
         unsent = [job.message for job in state.jobs.values() if job.message and job.stage == "unsent"]
         for queue in self.failing.keys() - {message.queue for message in unsent}:
             del self.failing[queue]
         ready = [each for each in unsent if each.id not in self._in_flight and self.failing.get(each.queue, 0) <= now]
         if ready := ready[: _WINDOW - len(self._in_flight)]:
-            problems = await ask_each({message.queue for message in ready}, self._check_queue)
-            for queue, problem in problems.items():
-                if problem is not None:
-                    self._fail(queue, errors.text_of(problem))
-            self._publish([message for message in ready if problems[message.queue] is None])
+            problems = await ask_each(set(map(_destination, ready)), self._check_queue)
+            for message in ready:
+                if (problem := problems[_destination(message)]) is not None:
+                    self._fail(message.queue, errors.text_of(problem))
+            self._publish([message for message in ready if problems[_destination(message)] is None])
 
     def _resolve_inherited(self, state: State) -> list[Event]:
         """Decide about unconfirmed jobs that the tracker cannot find. Only a crash of the server can lose them."""
@@ -118,10 +127,11 @@ class Outbox:
     async def _check_queue(self, queue: str) -> None:
         """Raise if a queue is missing. The copy to the log keeps the server from returning such a job."""
         connection, topology = self.channel.connection, self.topology
+        stored = topology.names.gate_jobs if queue == GATE else topology.names.stored(queue)
         try:
-            if await topology.probe.depth(connection, topology.names.stored(queue)) is None:
+            if await topology.probe.depth(connection, stored) is None:
                 if not topology.may_declare:
-                    raise BrokerUnavailable("The queue does not exist, and this app has declare=False.")
+                    raise BrokerUnavailable(f"Queue {stored!r} does not exist, and this app has declare=False.")
                 topology.forget([queue])
             await topology.ensure(connection, [queue])
         except exceptions.ChannelClosedByBroker as error:
@@ -134,7 +144,7 @@ class Outbox:
         if self._has_ledger:
             header = codec.encode({"app_id": "dibs"})
             published += [(Envelope(names.ledger, "", header, body), None) for body in enqueued_by(messages).values()]
-        for message, envelope in zip(messages, batch_of(messages, names).envelopes, strict=True):
+        for message, envelope in zip(messages, batch_of(messages, names, is_call=True).envelopes, strict=True):
             properties = codec.decode(envelope.header)
             properties["headers"]["BCC"] = [log_name(names)]
             published.append((replace(envelope, header=codec.encode(properties)), message))
@@ -151,3 +161,7 @@ class Outbox:
         if queue not in self.failing:
             _log.warning("Ticks wait until their queue takes jobs again. queue=%s error=%s", queue, reason)
         self.failing[queue] = time.monotonic() + _RETRY
+
+
+def _destination(message: Message) -> str:
+    return GATE if KEYS in message.headers else message.queue

@@ -10,22 +10,25 @@ import logging
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
+from dibs.brokers.rabbitmq.gate.asker import Asker
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.rabbitmq.queues.topology import Topology
+from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.topology import GATE, Topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
 from dibs.brokers.rabbitmq.schedules.state import Event, LedgerRead, Staged, Unfinished
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import Snapshot
+from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
-from dibs.model.url import Address
 from dibs.process.threads import Pool
 from dibs.schedules.changes import Ended, summarize_error
 from dibs.schedules.records import Record
@@ -45,18 +48,21 @@ _TIMEOUT = 10.0
 class Tracker:
     """Turns the fate of unfinished jobs into events for the log."""
 
-    def __init__(self, log: ScheduleLog, address: Address, topology: Topology, streams: Streams | None) -> None:
+    def __init__(self, log: ScheduleLog, receiver: Receiver, topology: Topology) -> None:
         self._log = log
         self._state = log.state
-        self._address = address
+        self._address = receiver.address
+        self._control = receiver.control
         self._topology = topology
-        self._streams = streams
+        self._streams = receiver.streams
         self._events: list[Event] = []
         self._reader: StreamReader | None = None
         self._replies: Replies | None = None
+        self._asker: Asker | None = None
+        self._threads = Pool("dibs-search", is_daemon=True)
         self._has_warned = False
         #: How often each suspect was missed. The jobs of former terms start as suspects.
-        self._misses = dict.fromkeys(self._state.jobs if streams else (), 0)
+        self._misses = dict.fromkeys(self._state.jobs if self._streams else (), 0)
         #: The monotonic time from which each job is searched.
         self._search_at = dict.fromkeys(self._misses, 0.0)
         #: Jobs whose queue was purged after they were due, so they are not among its ready jobs.
@@ -126,9 +132,10 @@ class Tracker:
             await asyncio.sleep(_SEARCH_EVERY)
 
     def close(self) -> None:
-        """Close the connection for roll calls."""
-        if self._replies is not None:
-            self._replies.close()
+        """Close the connections for questions to the workers."""
+        for each in (self._replies, self._asker):
+            if each is not None:
+                each.close()
 
     def _take(self, batch: Batch) -> None:
         jobs = self._state.jobs
@@ -141,6 +148,8 @@ class Tracker:
                     self._events += [
                         Ended(jobs[each].name, each, "gone", 0) for each in entry.ids or () if each in jobs
                     ]
+                elif type(entry) is entries.Merged and entry.id in jobs and entry.id != entry.into:
+                    self._events.append(Ended(jobs[entry.id].name, entry.id, "skipped", 0))
                 elif type(entry) is entries.Purged:
                     self._purge(entry)
         if self._events:
@@ -173,6 +182,8 @@ class Tracker:
         names = self._topology.names
         depths = await ask_each({job.queue for job in jobs.values()}, lambda queue: self._depth(names.stored(queue)))
         empty = {queue for queue, depth in depths.items() if isinstance(depth, tuple) and not depth[0]}
+        if empty and self._uses_gate(jobs):
+            empty = await self._without_gated_jobs(empty)
         unlisted = [job_id for job_id, job in jobs.items() if job.queue in empty or job_id in self._purged]
         if not unlisted or (workers := await self._ask_workers(streams)) is None:
             return []
@@ -184,11 +195,26 @@ class Tracker:
         unsure = {queue for worker, each in executors if each.held > len(each.running) for queue in worker.queues}
         return [job_id for job_id in unlisted if job_id not in held and jobs[job_id].queue not in unsure]
 
+    def _uses_gate(self, jobs: Mapping[str, Unfinished]) -> bool:
+        if self._control is not None and GATE in self._control.features:
+            return True
+        records = (self._state.records.get(job.name) for job in jobs.values())
+        return any(KEYS in record.definition.template.headers for record in records if record)
+
+    async def _without_gated_jobs(self, queues: set[str]) -> set[str]:
+        """Return the queues that are known to have no due job in the gate, where unique and limited jobs wait."""
+        self._asker = self._asker or Asker(self._address, self._topology.names)
+        try:
+            answer = await self._threads.run(partial(self._asker.ask, "counts", "", _TIMEOUT))
+        except BrokerError:
+            return set()
+        return set() if answer is None else {queue for queue in queues if not answer.counts.get(queue)}
+
     async def _ask_workers(self, streams: Streams) -> list[Snapshot] | None:
         """Return the workers' reports, or None if one is missing: a frozen worker still holds its jobs."""
         self._replies = self._replies or Replies(self._address, streams, lambda _: None)
         try:
-            workers = await Pool("dibs-roll-call", is_daemon=True).run(self._replies.call_roll(_TIMEOUT))
+            workers = await self._threads.run(self._replies.call_roll(_TIMEOUT))
             _, connected = await self._depth(streams.names.present)
         except (BrokerError, exceptions.ChannelClosedByBroker) as error:
             if not self._has_warned:
