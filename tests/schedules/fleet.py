@@ -67,7 +67,7 @@ def prove(fleet, *, schedules, kills, restart_server=None):
     """
     dice, steady = random.Random(1), [f"s{number}" for number in range(schedules)]
     common = " ".join(f"{name}:1" for name in steady)
-    old, new, query = f"{common} changed:1 removed:1", f"{common} changed:2", "?heartbeat=2" * fleet.is_rabbitmq
+    old, new, query = f"{common} changed:1 removed:1", f"{common} changed:2", "?heartbeat=4" * fleet.is_rabbitmq
     fleet.app.control.pause("default")
     workers = [fleet.start(old, query=query).wait_ready() for _ in range(4)]
     fleet.wait_for_ticks("removed")

@@ -1,5 +1,6 @@
 """The log, the owner and its crash points on RabbitMQ."""
 
+import math
 import re
 from contextlib import ExitStack
 
@@ -135,15 +136,21 @@ def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeyp
     until(lambda: history(app) == ["00:01 running", "00:02 skipped"])
 
 
-def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, quick_search, monkeypatch):
+def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
     app = stage.app(schedule=MINUTELY, limit=Limit("paper", running=1))
     app.control.pause("default")
+    monkeypatch.setattr(tracker, "_SEARCH_EVERY", 0.1)
+    monkeypatch.setattr(tracker, "_MISSES", math.inf)  # until the gate has read the job
     stage.start(app).consumer.declare_limits({"paper": 1})
     until(lambda: stored(app))
     stage.advance(minutes=1)
-
+    until(app.broker.gate.ready_counts)
     searches = count_calls(monkeypatch, tracker.Tracker, "_find_missing")
-    until(lambda: len(searches) > tracker._MISSES + 1)
+    until(lambda: len(searches) > 1)
+
+    monkeypatch.setattr(tracker, "_MISSES", 2)
+    searches.clear()
+    until(lambda: len(searches) > 3)
     stage.advance(minutes=1)
 
     until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
@@ -219,7 +226,7 @@ def documented_permissions(world, *rows):
 
 
 @pytest.mark.releases
-def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search):
+def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search, monkeypatch):
     world, admin = stage.world, stage.app()
     admin.schedules.put("setup", Every(days=1), admin.note.prepare())
     stage.tick(admin)
@@ -236,6 +243,7 @@ def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search)
         stage.tick(worker, minutes=1)
         admin.control.purge("default")
         until(lambda: stored(web)["note"].ticks[0].status == "gone")
+        monkeypatch.setattr(tracker, "_SEARCH_EVERY", 60)
         job = web.schedules.run("note")
 
         assert [each.name for each in web.schedules] == ["note", "setup"]
