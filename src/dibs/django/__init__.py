@@ -1,0 +1,40 @@
+"""dibs for Django: a backend for `django.tasks`, `manage.py dibs` and the dashboard. See docs/web/django.md.
+
+The package uses only the public API of dibs. Its names load on demand: Django imports it before the settings are
+usable, and Django 5.2 has no `django.tasks`.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from dibs import Dibs
+from dibs.django.options import task_options
+
+if TYPE_CHECKING:
+    from dibs.django.backend import DibsBackend
+
+    #: The app of the default backend.
+    app: Dibs
+
+__all__ = ["DibsBackend", "app", "get_app", "task_options"]
+
+
+def get_app(alias: str = "default") -> Dibs:
+    """Return the app of a backend in the `TASKS` setting. `dibs.django.app` is that of the default backend.
+
+    Raises:
+        ImproperlyConfigured: `TASKS` has no such alias.
+    """
+    from dibs.django.registry import app_for  # noqa: PLC0415
+
+    return app_for(alias)
+
+
+def __getattr__(name: str) -> object:
+    if name == "app":
+        return get_app()
+    if name == "DibsBackend":
+        return import_module("dibs.django.backend").DibsBackend
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

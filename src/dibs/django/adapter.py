@@ -1,0 +1,146 @@
+# pyright: reportMissingImports=false
+"""Registers the tasks of `django.tasks` with dibs, each through a function that stands in for it."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+from asgiref.sync import sync_to_async
+from django.tasks import Task, TaskResultStatus, task_backends
+from django.tasks.signals import task_finished
+
+from dibs import CurrentJob, DeadJob, DibsError, JobFailed
+from dibs.django.application import AnyTask, DjangoApp
+from dibs.django.calls import copy_task, dibs_priority, missing_task, plain_signature, project_time, restore_task
+from dibs.django.config import main_queue
+from dibs.django.discovery import import_by_name
+from dibs.django.options import options_of
+from dibs.django.results import BadReturnValue, new_result, read_result, task_error, update
+from dibs.django.runs import CURRENT_RUN, TaskRun, is_reported
+
+#: The options for which dibs must know the function's parameters.
+_NEED_SIGNATURE = {"tags", "unique", "limit"}
+
+
+class TasksApp(DjangoApp):
+    """The app of one alias on Django 6 and later."""
+
+    def __init__(self, alias: str) -> None:
+        super().__init__(alias)
+        #: Django's tasks as `@task` declared them, by name.
+        self.django_tasks: dict[str, Task] = {}
+        #: The commit callback of each job that was enqueued in an open transaction. A rollback discards it.
+        self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        self._registering = threading.Lock()
+        self._sender: type | None = None
+        self.around(self._run)
+        self.on_dead(name="dibs.django.task_finished", priority=9, retries=0, timeout=None, expires=None, keep=0)(
+            self._report_death
+        )
+
+    def reconfigure(self) -> None:
+        """See `DjangoApp.reconfigure`."""
+        super().reconfigure()
+        self._sender = None
+
+    def adapt(self, task: Task) -> AnyTask:
+        """Return the dibs task for a Django task, and register it at first sight."""
+        name = task.module_path
+        known = self.django_tasks.get(name)
+        if known is None or known.func is not task.func or name not in self.tasks:
+            declared = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
+            if getattr(declared, "func", None) is not task.func:  # `@task` has not returned yet
+                declared = copy_task(task, run_after=None)
+            with self._registering:
+                if name not in self.tasks:
+                    self._add(declared)
+                self.django_tasks[name] = declared
+        return self.tasks[name]
+
+    def _add(self, task: Task) -> None:
+        options = options_of(task.func)
+        function = _stand_in(task)
+        # A decorator may supply arguments, so the signature that it shows counts only if an option needs it.
+        if not hasattr(task.func, "__wrapped__") or _NEED_SIGNATURE & options.keys():
+            vars(function)["__signature__"] = plain_signature(task)
+        if task.backend != self.alias:
+            options.pop("schedule", None)
+        buried = (self.config.arguments.get("defaults", {}) | options).get("bury_on", ())
+        options["bury_on"] = (BadReturnValue, *(buried if isinstance(buried, tuple) else [buried]))
+        queues = self.config.queues
+        queue = task.queue_name if not queues or task.queue_name in queues else main_queue(queues)
+        self.task(function, name=task.module_path, queue=queue, priority=dibs_priority(task.priority), **options)
+
+    def find(self, name: str) -> AnyTask | None:
+        """Import a task that is not in a `tasks` module, or that is declared for another backend."""
+        found = import_by_name(name)
+        if found is None:  # a module outside the installed apps counts if the project has imported it
+            module, _, attribute = name.rpartition(".")
+            found = getattr(sys.modules.get(module), "__dict__", {}).get(attribute)
+        return self.adapt(found) if isinstance(found, Task) else self.tasks.get(name)
+
+    def django_task(self, name: str | None) -> Task | None:
+        """Return the Django task of a job. None means a plain message or a job of `@app.task`."""
+        if name is None:
+            return None
+        found = self.tasks.get(name)
+        if found is None:
+            with suppress(Exception):  # the job's own error names a module that cannot be imported
+                found = self.find(name)
+        return missing_task(name) if found is None else self.django_tasks.get(found.name)
+
+    def _run(self, job: CurrentJob) -> AbstractContextManager[None]:
+        task = self.django_task(job.task)
+        return nullcontext() if task is None else TaskRun(self, task, job, self._backend_class())
+
+    def _backend_class(self) -> type:
+        if self._sender is None:
+            self._sender = type(task_backends[self.alias])
+        return self._sender
+
+    def _report_death(self, dead: DeadJob) -> None:
+        """Send `task_finished` after a crash, a time limit, expiry, or for an unknown task."""
+        if is_reported(dead) or (task := self.django_task(dead.task)) is None:
+            return
+        result = new_result(
+            restore_task(task, self.alias, dead.queue, dead.headers), dead.id, dead.enqueued_at, [], {}
+        )
+        with suppress(DibsError):  # there may be no ledger
+            result = read_result(task, self.alias, self.job(dead.id).info())
+        if result.status != TaskResultStatus.FAILED:
+            result.errors.append(task_error(dead.error_class, dead.error))
+            update(result, status=TaskResultStatus.FAILED, finished_at=project_time(dead.died_at))
+        try:
+            raise JobFailed(
+                f"Job {dead.id} is dead ({dead.reason})", id=dead.id, reason=dead.reason, error=dead.error
+            )
+        except JobFailed:  # receivers read `sys.exc_info()`
+            task_finished.send_robust(self._backend_class(), task_result=result)
+
+
+def _stand_in(task: Task) -> Callable[..., Any]:
+    """Return a function without annotations, so that the arguments arrive as plain JSON."""
+
+    def call(*args, **kwargs):  # type: ignore[no-untyped-def]
+        __tracebackhide__ = True
+        run = CURRENT_RUN.get()
+        assert run is not None
+        given, named = run.start(args, kwargs)
+        return run.accept(run.task.func(*given, **named))
+
+    async def acall(*args, **kwargs):  # type: ignore[no-untyped-def]
+        __tracebackhide__ = True
+        run = CURRENT_RUN.get()
+        assert run is not None
+        given, named = await sync_to_async(run.start)(args, kwargs)
+        return run.accept(await run.task.func(*given, **named))
+
+    function = acall if inspect.iscoroutinefunction(task.func) else call
+    function.__module__, function.__qualname__ = task.func.__module__, task.func.__qualname__
+    return function

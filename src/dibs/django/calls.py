@@ -1,0 +1,132 @@
+# pyright: reportMissingImports=false
+"""Translates a call of a Django task into a job's options and headers, and back.
+
+Headers keep what a job would lose: the exact priority, `run_after`, and which arguments were keywords.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime as dt
+import inspect
+import json
+import math
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from django.conf import settings
+from django.tasks import Task
+from django.utils import timezone
+from django.utils.json import normalize_json
+
+_PRIORITY, _RUN_AFTER, _KEYWORDS = "django-priority", "django-run-after", "django-keywords"
+_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False)
+_FIELDS = [field.name for field in dataclasses.fields(Task)]
+
+
+def round_trip(value: Any) -> Any:
+    """Return a value as it comes back from JSON, by Django's rules. Raise `TypeError` if it has no JSON form."""
+    try:
+        return json.loads(_ENCODER.encode(normalize_json(value)).encode())
+    except (ValueError, RecursionError) as error:
+        raise TypeError(f"Unsupported value: {error}") from None
+
+
+def dibs_priority(priority: int) -> int:
+    """Map -100 to 100 onto 0 to 9. Rounding away from zero keeps 1 ahead of 0."""
+    return 4 + (math.ceil(priority / 20) if priority > 0 else math.floor(priority / 25))
+
+
+def job_options(task: Task, declared: Task, keywords: list[str]) -> dict[str, Any]:
+    """Return the arguments of `dibs.Task.using` for a task whose `run_after` is a datetime or None."""
+    options: dict[str, Any] = {"queue": task.queue_name, "priority": dibs_priority(task.priority), "headers": {}}
+    if keywords:
+        options["headers"][_KEYWORDS] = keywords
+    if task.priority or declared.priority:
+        options["headers"][_PRIORITY] = int(task.priority)
+    if task.run_after is not None:
+        options["headers"][_RUN_AFTER] = task.run_after.isoformat()
+        if (moment := aware(task.run_after)).year > 1970:
+            options["at"] = moment.astimezone(dt.UTC) + dt.timedelta(microseconds=999)  # dibs rounds down
+    return options
+
+
+def restore_task(declared: Task, alias: str, queue: str, headers: Mapping[str, Any]) -> Task:
+    """Return the task as it was enqueued. Any program can write a header, so invalid ones are ignored."""
+    if not headers and (declared.backend, declared.queue_name) == (alias, queue):
+        return declared
+    changes: dict[str, Any] = {"backend": alias, "queue_name": queue}
+    if isinstance(headers.get(_PRIORITY), int):
+        changes["priority"] = headers[_PRIORITY]
+    with suppress(KeyError, TypeError, ValueError):
+        changes["run_after"] = dt.datetime.fromisoformat(headers[_RUN_AFTER])
+    return copy_task(declared, **changes)
+
+
+def bound_keywords(function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
+    """Return the keywords of a call that dibs will store as its last positional arguments."""
+    signature = getattr(function, "__signature__", None)
+    if signature is None or not kwargs:
+        return []
+    return list(signature.parameters)[len(args) : len(signature.bind(*args, **kwargs).args)]
+
+
+def restore_arguments(
+    args: Sequence[Any], kwargs: dict[str, Any], headers: Mapping[str, Any]
+) -> tuple[list[Any], dict[str, Any]]:
+    """Turn the keywords that dibs has bound to positions into keywords again."""
+    names = headers.get(_KEYWORDS)
+    if not isinstance(names, list) or len(names) > len(args):
+        return list(args), kwargs
+    count = len(args) - len(names)
+    return list(args[:count]), dict(zip(map(str, names), args[count:], strict=True)) | kwargs
+
+
+def plain_signature(task: Task) -> inspect.Signature:
+    """Return the signature of `enqueue`: without the context, and without annotations, which Django ignores."""
+    options: dict[str, Any] = {}
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
+
+        options["annotation_format"] = Format.STRING
+    parameters = list(inspect.signature(task.func, **options).parameters.values())[bool(task.takes_context) :]
+    return inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
+
+
+def copy_task(task: Task, **changes: Any) -> Task:
+    """Copy a task without validation: a stored job must stay readable after the settings have changed."""
+    return _unchecked(
+        type(task), {field.name: getattr(task, field.name) for field in dataclasses.fields(task)} | changes
+    )
+
+
+def missing_task(name: str) -> Task:
+    """Return a stand-in for a task that no longer exists, so that its jobs can still be reported."""
+
+    def function(*_: object, **__: object) -> None:
+        raise ImportError(f"The task {name} cannot be imported.")
+
+    function.__module__, _, function.__name__ = name.rpartition(".")
+    function.__qualname__ = function.__name__
+    return _unchecked(Task, dict.fromkeys(_FIELDS) | {"func": function, "priority": 0, "takes_context": False})
+
+
+def _unchecked(kind: Any, fields: dict[str, Any]) -> Task:
+    task = object.__new__(kind)
+    for name, value in fields.items():
+        object.__setattr__(task, name, value)
+    return task
+
+
+def aware(moment: dt.datetime) -> dt.datetime:
+    """Read a naive time in the project's time zone."""
+    return moment if moment.tzinfo else moment.replace(tzinfo=timezone.get_default_timezone())
+
+
+def project_time(moment: dt.datetime | None) -> dt.datetime | None:
+    """Return a time as the project uses it: naive in its time zone if `USE_TZ` is off."""
+    if moment is None or settings.USE_TZ:
+        return moment
+    return moment.astimezone(timezone.get_default_timezone()).replace(tzinfo=None)

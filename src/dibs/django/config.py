@@ -1,0 +1,166 @@
+"""Reads a backend's entry in the `TASKS` setting. A mistake becomes a message for the system checks."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import re
+import sys
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from django.conf import settings
+from django.utils.module_loading import import_string
+
+from dibs import BadOption, Dibs, TaskOptions, UsageError
+
+#: False before Django 6.
+HAS_TASKS = find_spec("django.tasks") is not None
+MEMORY = "memory://"
+
+_APP_OPTIONS = {"namespace": str, "handover_timeout": float, "declare": bool, "unknown_task_limit": float}
+_TYPES = {**_APP_OPTIONS, "url": str, "database": str}
+_TASK_OPTIONS = TaskOptions.__optional_keys__ - {"queue", "priority"}
+_OPTIONS = {*_TYPES, *_TASK_OPTIONS, "on_commit"}
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Config:
+    """The checked settings of one backend."""
+
+    url: str = dataclasses.field(default=MEMORY, repr=False)
+    #: The keyword arguments of `Dibs`.
+    arguments: dict[str, Any] = dataclasses.field(default_factory=dict)
+    #: Empty allows every queue.
+    queues: frozenset[str] = frozenset()
+    #: The alias of the database whose transactions delay or contain an enqueue.
+    database: str | None = None
+    #: Whether the jobs are stored in that database.
+    is_shared: bool = False
+    #: Why the settings are unusable. The other fields then have their defaults.
+    problem: str | None = None
+
+
+def read_config(alias: str) -> Config:
+    """Return the settings of an alias. If it has no dibs backend, the defaults apply."""
+    entry = entries()[alias] if is_dibs(alias) else {}
+    try:
+        if not isinstance(getattr(settings, "TASKS", {}), Mapping):
+            raise BadOption("TASKS must be a dict.")
+        if unknown := entry.keys() - {"BACKEND", "QUEUES", "OPTIONS"}:
+            raise BadOption(f"Unknown key {unknown.pop()!r}. The keys are BACKEND, QUEUES and OPTIONS.")
+        return _read(alias, _read_queues(entry.get("QUEUES", ["default"])), _read_options(entry.get("OPTIONS", {})))
+    except UsageError as error:
+        return Config(problem=f"TASKS[{alias!r}]: {error}")
+
+
+def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Config:
+    defaults = {name: options[name] for name in _TASK_OPTIONS & options.keys()}
+    arguments: dict[str, Any] = {
+        "namespace": "" if alias == "default" else alias,
+        "defaults": {"retries": 0, "queue": main_queue(queues), **defaults},
+        **{name: options[name] for name in _APP_OPTIONS.keys() & options.keys()},
+    }
+    database = options.get("database") or options.get("on_commit") or None
+    if database is True:
+        database = "default"
+    if database is not None and database not in list(settings.DATABASES):
+        raise BadOption(f"'database' or 'on_commit' names {database!r}, which is not in DATABASES.")
+    is_shared = bool(options.get("database"))
+    if is_shared and (options.get("url") or options.get("on_commit")):
+        raise BadOption("'database' stores jobs in Django's own transaction. Remove 'url' and 'on_commit'.")
+    url = _shared_url(options["database"]) if is_shared else _own_url(options.get("url"))
+    trial = Dibs(url, **arguments)  # checks the values, and connects to nothing
+    for queue in queues:
+        trial.queue(queue)
+    return Config(url=url, arguments=arguments, queues=queues, database=database, is_shared=is_shared)
+
+
+def _read_queues(queues: object) -> frozenset[str]:
+    if not isinstance(queues, list | tuple | set | frozenset) or not all(isinstance(each, str) for each in queues):
+        raise BadOption("QUEUES must be a list of names, as in ['default', 'mail'].")
+    return frozenset(queues)
+
+
+def _read_options(options: object) -> dict[str, Any]:
+    if not isinstance(options, Mapping):
+        raise BadOption("OPTIONS must be a dict.")
+    for name, value in options.items():
+        if name not in _OPTIONS:
+            raise BadOption(f"Unknown option {name!r}. The options are: {', '.join(sorted(_OPTIONS))}.")
+        kind = _TYPES.get(name, object)
+        if value is not None and not isinstance(value, (int, float) if kind is float else kind):
+            raise BadOption(f"The option {name!r} must be a {kind.__name__}, not {type(value).__name__}.")
+    return {name: value for name, value in options.items() if value is not None}
+
+
+def _own_url(given: str | None) -> str:
+    url = (given or "").strip() or os.environ.get("DIBS_URL", "").strip() or "sqlite:///dibs.db"
+    folder = Path(getattr(settings, "BASE_DIR", None) or project_directory()).absolute()
+    return re.sub(r"(?i)^\W*sqlite:///(?=[^/:?])", lambda scheme: f"{scheme[0]}{quote(bytes(folder))}/", url)
+
+
+def _shared_url(alias: str) -> str:
+    if is_test_run():
+        return MEMORY
+    database: Any = settings.DATABASES[alias]
+    path = Path(database.get("NAME") or "")
+    if not re.search("sqlite|spatialite", database.get("ENGINE", "")):
+        raise BadOption(f"'database' needs SQLite, which DATABASES[{alias!r}] does not use. Use 'on_commit': True.")
+    if not path.is_absolute():
+        raise BadOption(f"'database' needs an absolute NAME in DATABASES[{alias!r}], as in BASE_DIR / 'db.sqlite3'.")
+    return f"sqlite:///{quote(bytes(path))}?share=1"
+
+
+def main_queue(queues: frozenset[str]) -> str:
+    """Return the queue for the tasks that name none."""
+    return "default" if "default" in queues else min(queues, default="default")
+
+
+def entries() -> dict[str, Mapping[str, Any]]:
+    """Return the entries of `TASKS` by alias. The default alias always exists."""
+    tasks = getattr(settings, "TASKS", None)
+    given = tasks.items() if isinstance(tasks, Mapping) else ()
+    return {"default": {}, **{alias: entry for alias, entry in given if isinstance(entry, Mapping)}}
+
+
+def is_dibs(alias: str) -> bool:
+    """Tell whether an alias uses `DibsBackend` or a subclass. On Django 5.2, the entry may omit the backend."""
+    if (entry := entries().get(alias)) is None:
+        return False
+    if "BACKEND" not in entry:
+        return not HAS_TASKS
+    path = str(entry["BACKEND"])
+    try:
+        return path.startswith("dibs.") or any(base.__name__ == "DibsBackend" for base in import_string(path).__mro__)
+    except (ImportError, AttributeError):  # Django reports it
+        return False
+
+
+def settings_module() -> str:
+    """Return the name of the settings module, or "" after `settings.configure()`."""
+    return getattr(settings, "SETTINGS_MODULE", None) or os.environ.get("DJANGO_SETTINGS_MODULE", "")
+
+
+def project_directory() -> Path:
+    """Return the directory from which the settings are imported, which usually contains `manage.py`."""
+    name = settings_module()
+    if (file := getattr(sys.modules.get(name), "__file__", None)) is None:
+        return Path.cwd()
+    path = Path(file).absolute()
+    return path.parents[name.count(".") + (path.stem == "__init__")]
+
+
+def is_test_run() -> bool:
+    """Tell whether this process runs Django tests, or is about to.
+
+    `mail.outbox` does not prove that: the in-memory mail backend creates it on a staging server too.
+    """
+    return (
+        hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+        or "pytest_django.plugin" in sys.modules
+        or (sys.argv[1:2] == ["test"] and sys.argv[0].endswith(("manage.py", "django-admin", "django/__main__.py")))
+    )

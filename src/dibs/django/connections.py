@@ -1,0 +1,81 @@
+"""Treats database and cache connections around a job as Django does around a request."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
+from django.core.cache import caches
+from django.db import connections
+from django.db.backends.signals import connection_created
+from django.dispatch import receiver
+
+from dibs import CurrentJob, JobCancelled, JobTimeout
+from dibs.django.config import is_test_run
+
+#: The main thread's connections in a test run, by alias.
+_test_connections: dict[str, Any] = {}
+
+
+class ConnectionScope:
+    """An `around` hook. A plain task is like a WSGI request, and a coroutine task is like an ASGI request."""
+
+    def __init__(self, _: CurrentJob) -> None:
+        #: The connections in a transaction of the caller of `app.drain()`, such as that of a `TestCase`.
+        self._spared: list[Any] = []
+        self._borrowed: list[Any] = []
+
+    def __enter__(self) -> None:
+        if _test_connections and threading.current_thread() is not threading.main_thread():
+            self._borrowed = [each for each in _test_connections.values() if each.in_atomic_block]
+            for connection in self._borrowed:  # another connection would not see the test's rows
+                connection.inc_thread_sharing()
+                connections[connection.alias] = connection
+        for connection in connections.all(initialized_only=True):
+            if connection.in_atomic_block:
+                self._spared.append(connection)
+            else:
+                connection.queries_log.clear()
+                connection.close_if_unusable_or_obsolete()
+
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        # An interrupt can leave a query unfinished without Django noticing.
+        self._release(must_close=isinstance(error, (JobTimeout, JobCancelled)))
+
+    async def __aenter__(self) -> None:
+        # Under `sync_to_async(app.drain)`, the ORM's calls would be sent to the thread that runs this loop.
+        AsyncToSync.executors.current = None
+        self._thread: Any = ThreadSensitiveContext()
+        await self._thread.__aenter__()  # type: ignore[no-untyped-call]
+        if _test_connections:
+            await sync_to_async(self.__enter__)()
+
+    async def __aexit__(self, *raised: object) -> None:
+        try:
+            await sync_to_async(self._release)(must_close=True)  # the job's thread ends here
+        finally:
+            await self._thread.__aexit__(*raised)
+
+    def _release(self, *, must_close: bool) -> None:
+        for connection in connections.all(initialized_only=True):
+            if connection in self._spared:
+                continue
+            if connection.in_atomic_block:  # the job never left it, and Django would not reconnect
+                del connections[connection.alias]
+                connection.close()
+            elif must_close:
+                connection.close()
+            else:
+                connection.close_if_unusable_or_obsolete()
+        for connection in self._borrowed:
+            del connections[connection.alias]
+            connection.dec_thread_sharing()
+        caches.close_all()
+
+
+@receiver(connection_created)
+def _note_test_connection(connection: Any, **_: object) -> None:
+    is_main = threading.current_thread() is threading.main_thread()
+    if is_main and is_test_run() and connection in connections.all(initialized_only=True):
+        _test_connections[connection.alias] = connection

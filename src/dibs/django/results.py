@@ -1,0 +1,121 @@
+# pyright: reportMissingImports=false
+"""Builds Django's `TaskResult` from the ledger's record of a job."""
+
+from __future__ import annotations
+
+import datetime as dt
+import json
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.base import TaskError
+
+from dibs import JobInfo
+from dibs.django.calls import project_time, restore_arguments, restore_task
+
+_STATUSES = {
+    "delayed": TaskResultStatus.READY,
+    "ready": TaskResultStatus.READY,
+    "running": TaskResultStatus.RUNNING,
+    "done": TaskResultStatus.SUCCESSFUL,
+    "dead": TaskResultStatus.FAILED,
+    "cancelled": TaskResultStatus.FAILED,
+}
+
+
+class BadReturnValue(TypeError):
+    """The return value has no JSON form. The work is done, so the job is not retried."""
+
+
+class _NotKept(NamedTuple):
+    reason: str
+
+
+class Result(TaskResult):
+    """A result that does not pass off a discarded return value as None."""
+
+    __slots__ = ()
+
+    @property
+    def return_value(self) -> Any:
+        """The task's return value. Raises `ValueError` if it is unavailable."""
+        value = super().return_value
+        if isinstance(value, _NotKept):
+            raise ValueError(value.reason)  # noqa: TRY004 -- Django's error for a missing value
+        return value
+
+
+def new_result(task: Task, job_id: str, enqueued_at: dt.datetime | None, args: Any, kwargs: Any) -> Result:
+    """Return the result of a job that has not run yet."""
+    return Result(
+        task=task,
+        id=job_id,
+        status=TaskResultStatus.READY,
+        enqueued_at=project_time(enqueued_at),
+        started_at=None,
+        finished_at=None,
+        last_attempted_at=None,
+        args=args,
+        kwargs=kwargs,
+        backend=task.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def update(result: Result, **fields: Any) -> None:
+    """Change a frozen result in place, as Django's own backends do."""
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
+
+
+def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
+    """Return the result that a record describes."""
+    task = restore_task(declared, alias, info.queue, info.headers)
+    arguments = restore_arguments(*_read_body(info.body), info.headers)
+    result = new_result(task, info.id, info.enqueued_at, *arguments)
+    runs = [(run.worker, run.started_at) for run in info.runs]
+    if info.status == "running":
+        runs.append((info.worker, info.started_at))
+    starts = [project_time(start) for _, start in runs if start is not None] or [None]
+    update(
+        result,
+        status=_STATUSES[info.status],
+        started_at=starts[0],
+        last_attempted_at=starts[-1],
+        worker_ids=[worker or "" for worker, _ in runs],
+        errors=read_errors(info),
+    )
+    if result.is_finished:
+        update(result, finished_at=project_time(info.ended_at))
+    if info.status == "done":
+        missing = _NotKept(info.note or "The return value is not kept.")
+        update(result, _return_value=missing if info.result is None else json.loads(info.result))
+    return result
+
+
+def _read_body(body: bytes | None) -> tuple[list[Any], dict[str, Any]]:
+    with suppress(ValueError, TypeError, AttributeError):  # another program sent an unreadable job
+        call = json.loads(body or b"{}")
+        return list(call.get("args", ())), dict(call.get("kwargs", {}))
+    return [], {}
+
+
+def read_errors(info: JobInfo) -> list[TaskError]:
+    """Return an error for each failed run, and one for a job that ended without a run."""
+    errors = [task_error(run.error_class, run.error) for run in info.runs if run.outcome in {"retry", "dead"}]
+    if info.status == "cancelled":
+        errors.append(task_error("dibs.JobCancelled", "The job was cancelled."))
+    elif info.status == "dead" and not (info.runs and info.runs[-1].outcome == "dead"):
+        errors.append(task_error(info.error_class, info.error))
+    return errors
+
+
+def task_error(class_path: str | None, text: str | None) -> TaskError:
+    """Return an error whose class can be imported."""
+    if class_path is None or "<locals>" in class_path:
+        class_path = "dibs.JobFailed"
+    elif class_path == f"{__name__}.{BadReturnValue.__name__}":
+        class_path = "builtins.TypeError"
+    return TaskError(exception_class_path=class_path, traceback=text or "The error is not kept.")

@@ -1,0 +1,139 @@
+# pyright: reportMissingImports=false
+"""One run of a Django task: its result, its context, and the signals `task_started` and `task_finished`."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+import traceback
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from contextvars import ContextVar
+from importlib import import_module
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.tasks import Task, TaskContext, TaskResultStatus
+from django.tasks.signals import task_finished, task_started
+from django.utils import timezone
+
+from dibs import Bury, CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, Retry, RunInfo
+from dibs.django.application import DjangoApp
+from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip
+from dibs.django.results import BadReturnValue, new_result, read_errors, task_error, update
+
+#: Each job has a context of its own, so nothing resets this.
+CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
+
+#: A run cannot tell what follows these, so their deaths are reported afterwards.
+_UNJUDGED = (JobTimeout, asyncio.CancelledError, KeyboardInterrupt)
+#: The last line of a death that has an exception, but not from this run.
+_WITHOUT_RUN = re.compile(r"(before it could be retried|Raised by the find_task hook \S+)\.$", re.MULTILINE)
+
+
+class TaskRun:
+    """A context manager outside the project's `around` hooks, so that it sees the outcome that dibs will store."""
+
+    def __init__(self, app: DjangoApp, declared: Task, job: CurrentJob, sender: type) -> None:
+        self._app = app
+        self._job = job
+        self._sender = sender
+        self._headers = job.headers
+        self.task = restore_task(declared, app.alias, job.queue, self._headers)
+        self.result = new_result(self.task, job.id, job.enqueued_at, [], {})
+        now = timezone.now()
+        workers = [""] * (job.attempt + job.crashes - 1) + [job.worker]
+        update(
+            self.result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now, worker_ids=workers
+        )
+
+    def __enter__(self) -> None:
+        CURRENT_RUN.set(self)
+
+    async def __aenter__(self) -> None:
+        CURRENT_RUN.set(self)
+
+    def start(self, args: Sequence[Any], kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """Send `task_started`, and return the arguments of the function."""
+        given, named = restore_arguments(args, kwargs, self._headers)
+        update(self.result, args=given, kwargs=named)
+        if self.task.func.__module__ not in sys.modules:  # its import failed after it had registered the task
+            import_module(self.task.func.__module__)
+        if self.result.attempts > 1:
+            self._add_history()
+        task_started.send_robust(self._sender, task_result=self.result)
+        return [TaskContext(task_result=self.result), *given] if self.task.takes_context else given, named
+
+    def _add_history(self) -> None:
+        """Add the earlier runs. Only a task that can see them pays for reading the ledger."""
+        info = self._read_record() if self.task.takes_context else None
+        if info is not None and len(info.runs) >= self.result.attempts - 1:  # RabbitMQ's ledger may lag
+            workers = [run.worker or "" for run in info.runs] + [self._job.worker]
+            started_at = project_time(info.runs[0].started_at) or self.result.started_at
+            update(self.result, worker_ids=workers, errors=read_errors(info), started_at=started_at)
+        elif error := self._job.last_error:
+            last = RunInfo(attempt=0, started=None, ended=None, worker=None, outcome="retry", error=error)
+            self.result.errors.append(task_error(last.error_class, error))
+
+    def _read_record(self) -> JobInfo | None:
+        with suppress(DibsError):  # a run does not depend on the ledger
+            return self._app.job(self._job.id).info()
+        return None
+
+    def accept(self, value: Any) -> Any:
+        """Return the function's return value in its JSON form."""
+        if value is not None:
+            try:
+                value = round_trip(value)
+            except TypeError as error:
+                raise BadReturnValue(str(error)) from None
+            update(self.result, _return_value=value)
+        return value
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
+            error = JobCancelled("The job was cancelled.")
+        if error is not None:
+            if not self._is_final(error):
+                return
+            self.result.errors.append(task_error(_path(type(error)), "".join(traceback.format_exception(error))))
+        status = TaskResultStatus.SUCCESSFUL if error is None else TaskResultStatus.FAILED
+        update(self.result, status=status, finished_at=timezone.now())
+        task_finished.send_robust(self._sender, task_result=self.result)
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        await sync_to_async(self.__exit__)(kind, error, trace)  # receivers may use the ORM
+
+    def _is_final(self, error: BaseException) -> bool:
+        """Tell whether no retry follows, by the rules of `TaskOptions`."""
+        if type(error) in _UNJUDGED:
+            return False
+        policy, parts = self._app.tasks[self.task.module_path].policy, list(_leaves(error))
+        buried = (Bury, JobCancelled, policy.bury_on)
+        if self._job.attempt > policy.retries or any(isinstance(part, buried) for part in (error, *parts)):
+            return True
+        if policy.retry_on is None or any(isinstance(part, Retry) for part in parts):
+            return False
+        return not isinstance(error, policy.retry_on) and not all(isinstance(part, policy.retry_on) for part in parts)
+
+
+def is_reported(dead: DeadJob) -> bool:
+    """Tell whether the job's last run has sent `task_finished`."""
+    return (
+        dead.reason in {"failed", "buried"}
+        and dead.error_class not in (None, *map(_path, _UNJUDGED))
+        and not _WITHOUT_RUN.search(dead.error)
+    )
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _leaves(member)
+    else:
+        yield error
+
+
+def _path(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__qualname__}"

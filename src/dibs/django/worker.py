@@ -1,0 +1,76 @@
+"""The module that executors and commands import: `dibs.django.worker:ALIAS@SETTINGS` sets up Django.
+
+Without `@SETTINGS`, `DJANGO_SETTINGS_MODULE` names the settings. Django is imported after the module path is set.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import sys
+import traceback
+from importlib import import_module
+from urllib.parse import unquote
+
+from dibs import AppNotFound, Dibs
+
+log = logging.getLogger("dibs.worker")
+
+#: From `manage.py dibs`, as JSON: its module `path`, and the `queues` of `-q`.
+LAUNCH_VARIABLE = "_DIBS_DJANGO"
+
+
+def __getattr__(name: str) -> Dibs:
+    if name.startswith("_"):
+        raise AttributeError(name)
+    alias, _, module = name.partition("@")
+    if module:
+        os.environ["DJANGO_SETTINGS_MODULE"] = module
+    launch = json.loads(os.environ.pop(LAUNCH_VARIABLE, "{}"))
+    sys.path[:] = launch.get("path", sys.path)
+    try:
+        import_module("django").setup()
+    except Exception as error:
+        raise AppNotFound(f"Django cannot be set up:\n{traceback.format_exc().rstrip()}") from error
+    return _load(unquote(alias), launch.get("queues", []))
+
+
+def _load(alias: str, queues: list[str]) -> Dibs:
+    from django.core.exceptions import ImproperlyConfigured  # noqa: PLC0415
+
+    from dibs.django.registry import app_for  # noqa: PLC0415
+
+    try:
+        app = app_for(alias)
+    except ImproperlyConfigured as error:
+        raise AppNotFound(str(error)) from None
+    if app.config.problem is not None:
+        raise AppNotFound(app.config.problem)
+    if not app.config.queues:
+        app.add_queues(queues)
+    _import_views()
+    app.on_start(_require_tasks)  # only a worker needs them; the other commands must work during an outage
+    return app
+
+
+def _import_views() -> None:
+    """Register the tasks that the web server imports through its URLs, with their schedules."""
+    from django.conf import settings  # noqa: PLC0415
+    from django.db import connections  # noqa: PLC0415
+
+    if name := getattr(settings, "ROOT_URLCONF", None):
+        try:
+            import_module(name)
+        except Exception as error:  # noqa: BLE001 -- a broken view must not stop the other tasks
+            log.warning("URLs cannot be imported module=%s error=%s", name, type(error).__name__)
+    connections.close_all()  # jobs may run on other threads
+
+
+def _require_tasks() -> None:
+    from dibs.django.discovery import failures, is_foreign  # noqa: PLC0415
+
+    for name, error in failures.items():
+        if not is_foreign(name):
+            raise AppNotFound(f"{name} cannot be imported.") from error
+        log.warning("tasks module cannot be imported module=%s error=%s", name, type(error).__name__)
