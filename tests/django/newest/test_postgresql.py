@@ -1,0 +1,92 @@
+"""A worker's connections, as a real PostgreSQL sees them."""
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+from shop import tasks
+
+from dibs import Dibs, JobFailed
+from tests.waiting import PATIENCE, until
+
+PID = "SELECT pg_backend_pid()"
+
+
+@pytest.fixture(scope="module")
+def server():
+    """A connection to a private server, which listens only on a socket in its directory."""
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
+    assert programs, "There is no PostgreSQL. tools/setup system installs it."
+    with tempfile.TemporaryDirectory() as folder:
+        options = {"cwd": folder}
+        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
+            options["user"] = "nobody"
+            shutil.chown(folder, "nobody")
+        flags = ["--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust", "-U", "shop"]
+        subprocess.run([programs.with_name("initdb"), *flags, "data"], check=True, **options)
+        with subprocess.Popen([programs, "-D", "data", "-F", "-h", "", "-k", folder], **options) as process:
+            try:
+                until(lambda: psycopg.pq.PGconn.ping(f"host={folder}".encode()) == psycopg.pq.Ping.OK)
+                with psycopg.connect(host=folder, user="shop", dbname="postgres", autocommit=True) as connection:
+                    connection.execute("CREATE TABLE shop_order (id serial)")
+                    yield connection
+            finally:
+                process.send_signal(signal.SIGINT)
+
+
+@pytest.fixture
+def run(server, project):
+    """Point the project at the server, and return a function that has its worker run calls."""
+    database = {"ENGINE": "django.db.backends.postgresql", "HOST": server.info.host, "USER": "shop"}
+    project.configure(f"database.update({database}, NAME='postgres')\nDEBUG = True")
+    with closing(Dibs(f"sqlite:///{project.directory}/dibs.db")) as app:
+        app.queue("default")
+        yield lambda *calls: [job.result(PATIENCE) for job in app.enqueue_many(calls)]
+
+
+def others(server):
+    query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    return [pid for (pid,) in server.execute(query)]
+
+
+def test_no_connection_outlives_its_job(server, project, run):
+    project.worker("-c", "3")
+
+    assert run(*(task.prepare() for task in [tasks.count, tasks.acount] * 10)) == [0] * 20
+    until(lambda: not others(server))
+
+
+def test_a_persistent_connection_is_reused_checked_and_repaired(server, project, run):
+    project.configure("database.update(CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=True)")
+    project.worker()
+
+    first, second, *_ = run(tasks.query.prepare(PID), tasks.query.prepare(PID), tasks.acount.prepare())
+    assert first == second == [first[0], 1]  # the log of queries does not grow
+    until(lambda: others(server) == [first[0]])
+    server.execute("SELECT pg_terminate_backend(%s)", [first[0]])
+    until(lambda: not others(server))
+
+    assert run(tasks.count.prepare(), tasks.leave_transaction_open.prepare(), tasks.count.prepare()) == [0, None, 0]
+
+
+def test_a_broken_or_interrupted_query_fails_only_its_own_job(server, project, run):
+    project.configure(
+        "database.update(CONN_MAX_AGE=None, OPTIONS={'options': '-c client_connection_check_interval=50'})"
+    )
+    project.worker()
+    broken = tasks.query.prepare("SELECT pg_terminate_backend(pg_backend_pid())")
+
+    for call in (broken, tasks.query.using(timeout=0.3).prepare("SELECT pg_sleep(600)")):
+        with pytest.raises(JobFailed):
+            run(call)
+        assert run(tasks.count.prepare()) == [0]
+
+
+def test_a_test_case_keeps_its_connection(project, run):
+    assert "Ran 3 tests" in project.manage("test", "shop")

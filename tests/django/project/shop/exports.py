@@ -1,0 +1,6 @@
+from dibs.django import app
+
+
+@app.task
+def export():
+    return "exported"
