@@ -24,7 +24,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-releases check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-compat test-python test-django newest-python test-releases check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -36,16 +36,21 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 	$(PYTEST) $(QUICK) $(ARGS)
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
-	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore $(CLUSTER) $(ARGS)
+	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Run this version beside the released one
 	@tools/releases dibs
 	$(PYTEST) -n 2 tests/compat $(ARGS)
 
-test-python: ## Run the quick tests on the newest Python and SQLite (needs micromamba)
+newest-python:
 	@tools/releases $(NEWEST_PYTHON)
 	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
+
+test-python: newest-python ## Run the quick tests on the newest Python and SQLite (needs micromamba)
 	.releases/$(NEWEST_PYTHON)/bin/python -m pytest $(QUICK) $(ARGS)
+
+test-django: system newest-python ## Run the Django tests on the newest Python and Django (needs micromamba)
+	.releases/$(NEWEST_PYTHON)/bin/python -m pytest -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
 
 test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
 	$(PYTEST) $(CLUSTER)

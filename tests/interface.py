@@ -24,10 +24,13 @@ def _names():
     yield from _function("dibs.dashboard.dashboard", dashboard)
     yield from _function("dibs.otel.instrument", instrument)
     if hasattr(dibs, "TaskOptions"):  # the released version has no Sentry, and lists the options as parameters
-        from dibs import sentry, testing
+        from dibs import django, sentry, testing
 
         for name in testing.__all__:
             yield from _class(f"dibs.testing.{name}", getattr(testing, name))
+        yield from (f"name dibs.django.{name}" for name in django.__all__)
+        yield from _function("dibs.django.get_app", django.get_app)
+        yield from _function("dibs.django.task_options", django.task_options)
         yield from _function("dibs.sentry.instrument", sentry.instrument)
         task = dibs.Dibs("memory://").task(interface)
         for name in dibs.TaskOptions.__optional_keys__:

@@ -3,7 +3,7 @@
 import pytest
 
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
-_NOT_QUICK = {"compat", "crash", "dashboard", "doctor", "examples", "interop", "top", "types", "work"}
+_NOT_QUICK = {"compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "top", "types", "work"}
 
 
 def pytest_addoption(parser):

@@ -55,6 +55,7 @@ FLOORS = {
     "dibs.cli": 7,
     "dibs.__main__": 7,
     "dibs": 7,
+    "dibs.django": 8,
 }
 #: The layers of the RabbitMQ broker, lowest first.
 RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
@@ -63,6 +64,7 @@ DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
     "pytest": ("dibs.pytest_plugin",),
+    **dict.fromkeys(("django", "asgiref"), ("dibs.django",)),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file. Its gate spools large jobs to one.

@@ -19,6 +19,7 @@ from tests.interface import interface
 DOCS = Path(__file__).parent.parent / "docs" / "reference"
 #: What a program that only imports dibs must not pay for.
 LAZY = {
+    "django",
     "opentelemetry",
     "pika",
     "sqlite3",

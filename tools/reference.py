@@ -30,6 +30,8 @@ _MAIN = ("Dibs", "TaskOptions", "Task", "Job", "current_job", "CurrentJob")
 #: Public, but not imported from `dibs` itself.
 _ELSEWHERE = (
     "dibs.dashboard.dashboard",
+    "dibs.django.get_app",
+    "dibs.django.task_options",
     "dibs.otel.instrument",
     "dibs.sentry.instrument",
     "dibs.testing.Sandbox",

@@ -523,6 +523,7 @@ class Dibs:
         max_jobs: int | None = None,
         metrics: str | None = None,
         log: Literal["text", "json"] = "text",
+        import_path: str | None = None,
     ) -> EmbeddedWorker:
         """Run a worker in child processes for the duration of a `with` or `async with` block.
 
@@ -538,6 +539,7 @@ class Dibs:
             max_memory, max_jobs: replace an executor that uses this many MB, or has run this many jobs.
             metrics: serve `/metrics`, `/healthz` and `/readyz` at `"[HOST:]PORT"`.
             log: the format of the worker's log on standard error.
+            import_path: the `module:app` that the worker imports instead, if the app needs a setup first.
 
         Raises:
             AppNotFound: the worker cannot import the app. The message has the traceback.
@@ -555,6 +557,7 @@ class Dibs:
             () if self._find_task else self._tasks,
             is_sandboxed=lambda: bool(APPS.sandboxes),
             url=self._connection.absolute_url,
+            app=import_path,
             queues=queues,
             processes=processes,
             slots=slots,

@@ -26,6 +26,8 @@ def dashboard(
     is_guarded: bool = False,
     read_only: bool = False,
     hide_arguments: bool = False,
+    polling: bool = False,
+    import_path: str | None = None,
 ) -> Starlette:
     """Return the dashboard of `app` as an ASGI application to serve or mount.
 
@@ -36,6 +38,8 @@ def dashboard(
         is_guarded: the surrounding application authenticates users, so the dashboard needs no login.
         read_only: disable all actions.
         hide_arguments: hide the arguments, tags, headers and results of jobs, and disable the search by tag.
+        polling: pages ask for updates every two seconds, for a server or proxy that cannot keep a stream open.
+        import_path: the app as `module:app`, for the commands that pages suggest.
 
     Raises:
         BadOption: no authentication is configured, or a secret is too short.
@@ -46,7 +50,10 @@ def dashboard(
             "A mounted dashboard needs a token, or a user and a password. If the surrounding application "
             "authenticates users, pass is_guarded=True."
         )
-    return make_site(app, access, read_only=read_only, hide_arguments=hide_arguments).app
+    target = Target(import_path) if import_path else None
+    return make_site(
+        app, access, read_only=read_only, hide_arguments=hide_arguments, polling=polling, target=target
+    ).app
 
 
 def make_site(
@@ -55,6 +62,7 @@ def make_site(
     *,
     read_only: bool = False,
     hide_arguments: bool = False,
+    polling: bool = False,
     is_local: bool = False,
     target: Target | None = None,
 ) -> Site:
@@ -63,7 +71,7 @@ def make_site(
     Args:
         app: whose queues are shown.
         access: who may come in.
-        read_only, hide_arguments: see `dashboard`.
+        read_only, hide_arguments, polling: see `dashboard`.
         is_local: answer only to who names this machine itself.
         target: for the commands that pages suggest.
     """
@@ -72,6 +80,7 @@ def make_site(
         access,
         is_read_only=read_only,
         is_local=is_local,
+        is_polling=polling,
         cookies=Cookies(),
         target=target or Target(),
     )

@@ -62,10 +62,12 @@ class Site:
         is_local: bool,
         cookies: Cookies,
         target: Target,
+        is_polling: bool = False,
     ) -> None:
         self._source = source
         self._access = access
         self._is_read_only = is_read_only
+        self._is_polling = is_polling
         self._cookies = cookies
         self._ages = QueueAges(now_ms())
         self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
@@ -101,6 +103,8 @@ class Site:
         path = _inner_path(request)
         view = PageView(path, read_query(PAGES[path].query, pairs), _root(request))
         if "text/event-stream" in request.headers.get("accept", ""):
+            if self._is_polling:
+                return Response(await self.watch.poll_once(view), media_type="text/event-stream")
             return self._stream(view)
         did = said(request.query_params.get("did"), request.query_params.get("n"))
         more = {"token": self._cookies.visitor(request), "did": did}

@@ -114,6 +114,17 @@ class Broadcaster:
                 self._poller.cancel()
                 self._poller = None
 
+    async def poll_once(self, view: PageView) -> bytes:
+        """Return a whole update, and the event that tells the page to ask again. Works in any event loop."""
+        asked = asyncio.get_running_loop().run_in_executor(self._threads, self._ask, view)
+        try:
+            update = PageUpdate(*await asyncio.wait_for(asked, _SILENCE))
+        except BrokerUnavailable as error:
+            update = PageUpdate(gone=str(error))
+        except TimeoutError:
+            update = PageUpdate(gone=self._why_late(_SILENCE))
+        return encode(update) + b"event: poll\ndata: 2000\n\n"
+
     async def _wait(self, changed: asyncio.Event) -> bool:
         """Wait until something changed; tell whether it did before a sign of life is due."""
         waits = [asyncio.ensure_future(event.wait()) for event in (changed, self._closing)]

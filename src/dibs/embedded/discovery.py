@@ -18,12 +18,14 @@ from dibs.functions.module import MAIN, find_module, name_program
 _HOST_VARIABLE = "_DIBS_HOST"
 
 
-def import_options(app: object, origins: Origins) -> dict[str, object]:
+def import_options(app: object, origins: Origins, import_path: object) -> dict[str, object]:
     """Return the worker options that import `app` with its tasks and hooks."""
+    path = [str(Path(entry).absolute()) for entry in sys.path]
+    if import_path is not None:
+        return {"app": import_path, "path": [os.fsencode(entry) for entry in path]}
     chains = [chain for chain in origins.chains if chain]
     holder, variable = _find_variable(app, chains[0][:1] if chains else ())
     names = {module: _import_name(module) for module in (*map(_entry_point, chains), holder)}
-    path = [str(Path(entry).absolute()) for entry in sys.path]
     path += [find_module(_file(module))[0] for module in MAIN if names.get(module)]  # a script inside a package
     return {
         "app": f"{names[holder]}:{variable}",

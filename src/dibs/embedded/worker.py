@@ -24,6 +24,7 @@ class EmbeddedWorker:
         app: object,
         origins: Origins,
         tasks: Collection[str],
+        /,
         *,
         is_sandboxed: Callable[[], bool],
         **options: object,
@@ -66,7 +67,7 @@ class EmbeddedWorker:
         if self._monitor is not None:
             raise UsageError("This worker is already running. Call app.worker() again for a second one.")
         if not self._is_sandboxed() and may_start_worker():
-            options = self._options | import_options(self._app, self._origins)
+            options = self._options | import_options(self._app, self._origins, self._options["app"])
             self._monitor = Monitor(Launch(os.getpid(), options, tuple(self._tasks)))
         return self._monitor
 

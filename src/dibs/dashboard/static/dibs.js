@@ -45,6 +45,11 @@
       if (wasStuck && news.gone === null) return location.reload(); // the page was loaded while the broker was gone
       for (const [name, html] of Object.entries(news.regions)) put(name, html);
     });
+    // The server keeps no stream open. The data is the number of milliseconds until the next request.
+    source.addEventListener("poll", (event) => {
+      disconnect();
+      timer = setTimeout(connect, Number(event.data));
+    });
     source.onerror = async () => {
       // The browser gives up for good on an answer that is no stream (a session that is over, a full house).
       disconnect();
