@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.demo.history import History, Kill, Run, Sent, collect
+from dibs.demo.history import DemoRun, History, Kill, Sent, collect
 from dibs.demo.timeline import PLAIN, Timeline, text_of
 from dibs.demo.verdict import Ending, judge
 from dibs.trial.evidence import Event
@@ -17,11 +17,11 @@ HISTORY = History(
     sent=SENT,
     ready={1: 10.0, 2: 10.0, 3: 10.0},
     runs=(
-        Run("A", 1, 10.0, 11.0),
-        Run("B", 3, 10.0, 12.0),
-        Run("C", 2, 10.0, None),
-        Run("C", 1, 11.5, 14.5),
-        Run("D", 3, 12.5, 13.5),
+        DemoRun("A", 1, 10.0, 11.0),
+        DemoRun("B", 3, 10.0, 12.0),
+        DemoRun("C", 2, 10.0, None),
+        DemoRun("C", 1, 11.5, 14.5),
+        DemoRun("D", 3, 12.5, 13.5),
     ),
     kill=Kill(2, 11.4),
 )
@@ -98,7 +98,7 @@ def test_a_job_that_never_ended_is_lost() -> None:
 
 
 def test_a_job_that_ran_twice_though_nobody_was_killed_breaks_a_promise() -> None:
-    again = Run("A", 3, 14.0, 15.0)
+    again = DemoRun("A", 3, 14.0, 15.0)
 
     line = verdict(msgspec.structs.replace(HISTORY, runs=(*HISTORY.runs, again)))["run twice"]
 
@@ -160,5 +160,5 @@ def test_an_end_belongs_to_the_last_run_of_its_worker() -> None:
 
     history = collect([Sent("A", 1.0, 0.0)], events, Kill(1, 2.5))
 
-    assert history.runs == [Run("A", 1, 2.0, None), Run("A", 2, 3.0, 4.0)]
-    assert history.again == Run("A", 2, 3.0, 4.0)
+    assert history.runs == [DemoRun("A", 1, 2.0, None), DemoRun("A", 2, 3.0, 4.0)]
+    assert history.again == DemoRun("A", 2, 3.0, 4.0)

@@ -9,8 +9,8 @@ import msgspec
 from dibs.trial.evidence import Event
 
 
-class Run(msgspec.Struct, frozen=True):
-    """One run of a job."""
+class RecordedRun(msgspec.Struct, frozen=True):
+    """One run of a job, as the task recorded it."""
 
     job: str
     #: Number of the worker, and process id of the executor.
@@ -38,7 +38,7 @@ class Account:
         #: Of these the producer was told that nothing was stored.
         self.refused: set[str] = set()
         #: Each job's runs, in order of time.
-        self.runs: dict[str, list[Run]] = {}
+        self.runs: dict[str, list[RecordedRun]] = {}
         self.done: set[str] = set()
         #: Workers of which an executor came up, and the process ids of all executors that did.
         self.ready: set[int] = set()
@@ -47,7 +47,7 @@ class Account:
         self.last_told = 0.0
         #: Grows with each job that is stored and each run that ends.
         self.progress = 0
-        self._open: dict[str, Run] = {}
+        self._open: dict[str, RecordedRun] = {}
 
     def add(self, events: Iterable[Event]) -> None:
         """Take in what was written since; jobs of other runs of chaos are left out."""
@@ -71,7 +71,7 @@ class Account:
             case "refused":
                 self.refused.add(event.job)
             case "start":
-                self._open[event.run] = Run(event.job, event.number, event.pid, event.at)
+                self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at)
                 self._put(self._open[event.run])
             case "end" | "fail":
                 self._end(event)
@@ -84,7 +84,7 @@ class Account:
         if event.kind == "end":
             self.done.add(event.job)
 
-    def _put(self, run: Run) -> None:
+    def _put(self, run: RecordedRun) -> None:
         runs = self.runs.setdefault(run.job, [])
         runs.append(run)
         runs.sort(key=lambda one: one.start)  # what was begun by different processes may be read out of order

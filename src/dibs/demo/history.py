@@ -28,7 +28,7 @@ class Kill(msgspec.Struct, frozen=True):
     at: float
 
 
-class Run(msgspec.Struct, frozen=True):
+class DemoRun(msgspec.Struct, frozen=True):
     """One run of a job."""
 
     job: str
@@ -44,7 +44,7 @@ class History(msgspec.Struct, frozen=True):
     sent: Sequence[Sent]
     #: When each worker's executor was there, by the worker's number.
     ready: dict[int, float]
-    runs: Sequence[Run]
+    runs: Sequence[DemoRun]
     kill: Kill
 
     @property
@@ -79,12 +79,12 @@ class History(msgspec.Struct, frozen=True):
         return [job for job, count in Counter(run.job for run in self.runs).items() if count > 1]
 
     @property
-    def cut(self) -> Run | None:
+    def cut(self) -> DemoRun | None:
         """The run that the kill cut off."""
         return next((run for run in self.runs if run.worker == self.kill.worker and run.end is None), None)
 
     @property
-    def again(self) -> Run | None:
+    def again(self) -> DemoRun | None:
         """The next run of the job that was cut off."""
         cut = self.cut
         return (
@@ -138,7 +138,7 @@ class History(msgspec.Struct, frozen=True):
         ends += [self.kill.at + sent.seconds for sent in self.sent if cut and sent.job == cut.job]
         return max(self._time_for(work), *ends) - self.begin
 
-    def runs_of(self, worker: int) -> list[Run]:
+    def runs_of(self, worker: int) -> list[DemoRun]:
         """Return a worker's runs, in order."""
         return [run for run in self.runs if run.worker == worker]
 
@@ -179,20 +179,20 @@ class History(msgspec.Struct, frozen=True):
 def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> History:
     """Return the history that the evidence tells; `events` are in order of time."""
     ready: dict[int, float] = {}
-    runs: list[Run] = []
+    runs: list[DemoRun] = []
     for event in events:
         match event.kind:
             case "ready":
                 ready.setdefault(event.number, event.at)
             case "start":
-                runs.append(Run(event.job, event.number, event.at, None))
+                runs.append(DemoRun(event.job, event.number, event.at, None))
             case "end":
                 index = _find(runs, event)
                 runs[index] = msgspec.structs.replace(runs[index], end=event.at)
     return History(sent, ready, runs, kill)
 
 
-def _find(runs: Sequence[Run], event: Event) -> int:
+def _find(runs: Sequence[DemoRun], event: Event) -> int:
     """Return the place of the run that an end belongs to: the last one of that job in that worker."""
     return max(
         index for index, run in enumerate(runs) if (run.job, run.worker, run.end) == (event.job, event.number, None)

@@ -16,7 +16,7 @@ from types import FrameType
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.demo.fleet import Fleet
-from dibs.demo.history import History, Kill, Run, Sent, collect
+from dibs.demo.history import DemoRun, History, Kill, Sent, collect
 from dibs.demo.tasks import NAMESPACE, QUEUE, app, work
 from dibs.demo.timeline import DRAWN, PLAIN, Timeline
 from dibs.demo.verdict import RESTART_LIMITS, Ending, judge
@@ -287,7 +287,7 @@ class _Play:
         return not broken
 
 
-def _victim(now: History) -> Run | None:
+def _victim(now: History) -> DemoRun | None:
     return next((run for run in now.runs if run.job == VICTIM and run.end is None), None)
 
 

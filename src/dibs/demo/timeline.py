@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from dibs.demo.history import History, Run
+from dibs.demo.history import DemoRun, History
 from dibs.trial.screen import Span
 
 _LABEL = 11
@@ -96,7 +96,7 @@ class Timeline:
             cells.put(self._column(history.kill.at), f"{self._glyphs.kill} killed (SIGKILL)", _CUT[1])
         return [_label(f"worker {worker}"), *cells.spans()]
 
-    def _draw(self, cells: Cells, run: Run) -> None:
+    def _draw(self, cells: Cells, run: DemoRun) -> None:
         history, glyphs = self._history, self._glyphs
         is_cut = run.end is None
         start = self._column(run.start)
