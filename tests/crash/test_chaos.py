@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,6 +20,7 @@ from dibs.chaos.crew import Crew
 from dibs.chaos.tasks import NAMESPACE, PLAIN
 from dibs.errors import DibsError
 from dibs.model.selection import EVERY
+from tests.crash.node_keeper import kill_options
 from tests.rabbit_node import Node
 from tests.waiting import until
 
@@ -29,6 +29,8 @@ COMMAND = [sys.executable, "-P", "-m", "dibs", "chaos", "--json", "--patience", 
 KINDS = {"executor", "supervisor", "session", "producer", "freeze", "stop", "everybody"}
 #: Seconds that a run may take on a loaded machine, besides those in which it makes faults.
 SLACK = 150
+#: A short run. Its first fault kills the owner, and its second an executor.
+LIMITS = ("--seconds", "8", "--jobs", "200", "--seed", "24", "--limits")
 
 
 def start(*arguments: str, directory: Path) -> subprocess.Popen[str]:
@@ -102,24 +104,8 @@ def rabbit_node(tmp_path: Path) -> Iterator[Node]:
 @pytest.fixture
 def breaking(rabbit_node: Node, tmp_path: Path) -> Iterator[list[str]]:
     """Options by which chaos kills the node, and has it started by whoever keeps it."""
-    asked, over = tmp_path / "asked", threading.Event()
-
-    def tend() -> None:
-        while not over.wait(0.05):
-            if asked.exists():
-                asked.unlink()
-                rabbit_node.kill()  # it is dead: this only sees its end
-                rabbit_node.start()
-
-    keeper = threading.Thread(target=tend, name="keeper")
-    keeper.start()
-    yield [
-        *("--url", rabbit_node.url),
-        *("--kill-broker", f"kill -9 $(cat {rabbit_node.pid_file})"),
-        *("--start-broker", f"touch {asked}"),
-    ]
-    over.set()
-    keeper.join()
+    with kill_options(rabbit_node.url, lambda: rabbit_node, tmp_path) as options:
+        yield options
 
 
 @pytest.mark.releases
@@ -137,6 +123,38 @@ def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
     assert report["faults"]["executor"] >= 5
     assert workers_below(directory) == []
     assert list(directory.iterdir()) == []
+
+
+def assert_limits_held(report):
+    limits = report["limits"]
+    assert (report["lost"], limits["overlaps"], limits["missed_calls"], limits["blocked_keys"]) == ([], [], [], [])
+    assert (limits["keys"], limits["unique_keys"]) == (20, 8)
+    assert limits["jobs"] > 100
+    assert limits["full_keys"] > 0
+
+
+@pytest.mark.timeout(30 + SLACK + 30)
+def test_limits_and_unique_keys_hold_under_kills_on_sqlite(tmp_path):
+    report = chaos(*LIMITS, directory=tmp_path)
+
+    assert_limits_held(report)
+    assert "supervisor" in report["faults"]
+
+
+@pytest.mark.timeout(30 + SLACK + 60)
+def test_limits_and_unique_keys_hold_if_the_owner_and_the_server_are_killed(breaking, tmp_path):
+    report = chaos(*breaking, *LIMITS, directory=tmp_path)
+
+    assert_limits_held(report)
+    assert report["faults"].keys() >= {"owner", "broker"}
+
+
+@pytest.mark.timeout(30 + SLACK + 30)
+def test_the_check_fails_if_the_limit_is_not_enforced(tmp_path):
+    report = chaos(*LIMITS, "unenforced", "--seconds", "5", directory=tmp_path, code=4)
+
+    assert any(overlap["key"].startswith("key") for overlap in report["limits"]["overlaps"])
+    assert report["lost"] == []
 
 
 def test_a_job_that_vanishes_is_found_to_be_lost(tmp_path: Path) -> None:

@@ -14,7 +14,9 @@ from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
 from tests.crash.conftest import Stage
+from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time, operator
+from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
 from tests.doctor.looking import look
 from tests.load import Load
 from tests.rabbit_cluster import Cluster
@@ -62,6 +64,17 @@ def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Clus
     assert_done(stage, load.stored)
     assert_told_in_time(load)
     assert_calm(worker, outages=5)
+
+
+@pytest.mark.timeout(600)
+def test_limits_and_unique_keys_hold_if_the_node_that_leads_the_gate_is_killed(cluster, tmp_path):
+    cluster.start()
+
+    with kill_options(cluster.url, lambda: gate_leader(cluster), tmp_path) as options:
+        report = chaos(*options, *LIMITS, "--seconds", "15", directory=tmp_path)
+
+    assert_limits_held(report)
+    assert report["faults"].keys() >= {"owner", "broker"}
 
 
 @pytest.mark.releases

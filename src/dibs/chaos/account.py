@@ -21,6 +21,8 @@ class RecordedRun(msgspec.Struct, frozen=True):
     end: float | None = None
     #: It came to its end.
     is_full: bool = False
+    #: When it last recorded that it was still running.
+    pulse: float | None = None
 
 
 class Account:
@@ -31,6 +33,11 @@ class Account:
         #: The beginning of the ids of jobs that come before all others, and how many runs of those have ended.
         self.first = f"{run}-first"
         self.firsts = 0
+        #: When a task last showed that a key is not blocked, by the key's name.
+        self.free: dict[str, float] = {}
+        #: When each confirmed call of the unique task began. It may have been merged, so it is not in `told`.
+        self.called: dict[str, float] = {}
+        self._calling: dict[str, float] = {}
         #: When a producer had been told that the job is stored.
         self.told: dict[str, float] = {}
         #: Of these the producer was told that nobody knows.
@@ -57,13 +64,21 @@ class Account:
                 self.came_up.add(event.pid)
             elif event.job.startswith(self.first):
                 self.firsts += event.kind == "end"
+            elif event.kind == "free":
+                self.free[event.job] = max(event.at, self.free.get(event.job, 0.0))
+                self.progress += 1
             elif event.job.startswith(self._prefix):
                 self._add(event)
 
     def _add(self, event: Event) -> None:
         match event.kind:
+            case "call":
+                self._calling[event.job] = event.at
             case "told":
-                self.told[event.job] = event.at
+                if event.job in self._calling:
+                    self.called[event.job] = self._calling.pop(event.job)
+                else:
+                    self.told[event.job] = event.at
                 self.last_told = max(self.last_told, event.at)
                 self.progress += 1
             case "uncertain":
@@ -72,6 +87,10 @@ class Account:
                 self.refused.add(event.job)
             case "start":
                 self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at)
+                self._put(self._open[event.run])
+            case "pulse":
+                self.runs[event.job].remove(self._open[event.run])
+                self._open[event.run] = msgspec.structs.replace(self._open[event.run], pulse=event.at)
                 self._put(self._open[event.run])
             case "end" | "fail":
                 self._end(event)
@@ -100,7 +119,7 @@ class Account:
     def in_doubt(self, dead: Collection[str]) -> set[str]:
         """Return the jobs that may be stored or are, without the producer's being told so."""
         seen = {job for job in (*self.runs, *dead) if job.startswith(self._prefix)}
-        return self.uncertain | (seen - self.told.keys() - self.refused)
+        return self.uncertain | (seen - self.told.keys() - self.called.keys() - self.refused)
 
     def cuts(self, job: str) -> int:
         """Return how many runs of a job were cut off."""
@@ -108,7 +127,8 @@ class Account:
 
     def story(self, job: str, begin: float) -> str:
         """Tell what is known of a job, for people; times are seconds from `begin`."""
-        told = f"stored at {self.told[job] - begin:.3f} s" if job in self.told else "never confirmed"
+        at = self.told.get(job, self.called.get(job))
+        told = "never confirmed" if at is None else f"stored at {at - begin:.3f} s"
         parts = [f"{told}, {len(self.runs.get(job, ()))} runs"]
         for run in self.runs.get(job, ()):
             end = "interrupted" if run.end is None else f"{'done' if run.is_full else 'failed'} {run.end - begin:.3f}"

@@ -29,6 +29,8 @@ _GRACE = 2.0
 _END_PATIENCE = 20.0
 #: What a worker's log says once it works.
 _READY = "worker ready"
+#: What it says when the worker becomes the gate's owner on RabbitMQ.
+_ELECTED = "coordinates unique and limited jobs"
 #: Seconds before a process that ended by itself is started again.
 _PAUSE = 0.5
 
@@ -53,7 +55,8 @@ class Surprise(msgspec.Struct, frozen=True):
 class Crew:
     """Keeps every post filled. Whoever makes one calls `kill_all` at the end."""
 
-    def __init__(self, directory: Path, evidence: Path, url: str) -> None:
+    def __init__(self, directory: Path, evidence: Path, url: str, *, has_limits: bool = False) -> None:
+        self._module = "dibs.chaos.gated_tasks" if has_limits else "dibs.chaos.tasks"
         self._directory = directory
         self._evidence = evidence
         self._url = url
@@ -101,9 +104,19 @@ class Crew:
         """Whether a producer has not come to the end of its plan."""
         return any(post.kind == "producer" for post in (*self._living, *self._due))
 
+    def find_owner(self) -> Post | None:
+        """Return the living worker that was elected last, if any. Log lines begin with their time."""
+        lines = ((line, post) for post in self.workers for line in self._living[post].said().splitlines())
+        elections = [(line, post) for line, post in lines if _ELECTED in line]
+        return max(elections)[1] if elections else None
+
     def is_busy(self, account: Account) -> bool:
         """Tell whether an executor is in the middle of a job."""
         return bool(account.busy([pid for worker in self.workers for pid in self.executors(worker)]))
+
+    def count_ready(self, account: Account) -> int:
+        """Return the number of workers with an executor that has started."""
+        return sum(not account.came_up.isdisjoint(self.executors(worker)) for worker in self.workers)
 
     def is_frozen(self, post: Post) -> bool:
         """Tell whether a process stands still."""
@@ -204,7 +217,7 @@ class Crew:
             env |= self._brief.environment()
         else:
             app, processes, slots = WORKERS[post.number]
-            command = ["dibs", "worker", f"dibs.chaos.tasks:{app}"]
+            command = ["dibs", "worker", f"{self._module}:{app}"]
             command += ["-p", str(processes), "-c", str(slots), "--grace", str(_GRACE)]
         self._started += 1
         output = self._directory / f"{post.kind}-{post.number}-{self._started:04}.log"

@@ -5,6 +5,7 @@ How the processes interleave is not, so two runs of one seed differ in what a ki
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from typing import Literal, TypeVar
@@ -14,6 +15,8 @@ import msgspec
 from dibs.errors import BadOption
 
 PRODUCERS = 3
+#: With `--limits`: the number of keys, and how many jobs of each may run at a time.
+KEYS, LIMIT = 20, 2
 
 K = TypeVar("K", bound=str)
 
@@ -21,8 +24,9 @@ K = TypeVar("K", bound=str)
 #: its executor once; `poison` each time.
 Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison"]
 #: What is done to the processes. `session`: a supervisor and its executors at once. `stop`: SIGTERM to a supervisor.
-#: `freeze`: SIGSTOP to one, for a while. `everybody`: all workers and producers at once.
-FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker"]
+#: `freeze`: SIGSTOP to one, for a while. `everybody`: all workers and producers at once. `owner`: the supervisor that
+#: coordinates unique and limited jobs on RabbitMQ.
+FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
 
 #: How many of 400 jobs are of each kind.
 _JOBS: dict[Kind, int] = {
@@ -32,6 +36,8 @@ _JOBS: dict[Kind, int] = {
 _FAULTS: dict[FaultKind, int] = {
     "executor": 5, "supervisor": 2, "session": 1, "producer": 1, "freeze": 1, "stop": 1, "everybody": 1,
 }  # fmt: skip
+#: With `--limits`, these are added.
+_LIMIT_FAULTS: dict[FaultKind, int] = {"owner": 3}
 #: Seconds that a job takes at least and at most.
 _LENGTHS: dict[Kind, tuple[float, float]] = {"medium": (0.01, 0.08), "long": (1.0, 3.0), "async": (0.01, 0.08)}
 #: How an executor may die of its job.
@@ -44,6 +50,10 @@ _BATCHED, _BATCHES = 10, (2, 20)
 _PRODUCING = 0.9
 #: Seconds between two kills of the broker, which needs some to come back.
 BROKER_EVERY = 20.0
+#: The weights of a job's key: the one whose turn it is, any one, or none. Equal weights would rarely fill a key.
+_KEY_WEIGHTS = (7, 2, 1)
+#: There is one unique key per so many jobs. It gets so many calls, within so many seconds.
+_JOBS_PER_UNIQUE, _CALLS, _CALLING = 25, 5, 0.1
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -55,6 +65,9 @@ class Order(msgspec.Struct, frozen=True):
     #: How it kills its executor, or fails; empty where it does neither.
     how: str
     delay: float | None
+    #: Its key of the limit, and its unique key.
+    key: int | None = None
+    unique_key: int | None = None
 
 
 class Handover(msgspec.Struct, frozen=True):
@@ -92,6 +105,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
     #: Whether the broker is killed too.
     hits_broker: bool = False
+    #: Whether jobs have keys. With "unenforced" only the check knows them, so it must fail.
+    limits: Literal["enforced", "unenforced"] | None = None
 
     def __post_init__(self) -> None:
         if self.jobs < 1:
@@ -105,18 +120,32 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
         kinds = _deal(dice, _JOBS)
         orders = [_order(dice, next(kinds)) for _ in range(count)]
+        if self.limits:
+            orders = [_with_key(dice, order, index * KEYS // count) for index, order in enumerate(orders)]
         batches: list[tuple[Order, ...]] = []
         while orders:
             size = dice.randint(*_BATCHES) if dice.randrange(_BATCHED) == 0 else 1
             batches.append(tuple(orders[:size]))
             del orders[:size]
         times = sorted(dice.uniform(0, self.seconds * _PRODUCING) for _ in batches)
-        return [Handover(number, at, batch) for number, (at, batch) in enumerate(zip(times, batches, strict=True))]
+        timed = sorted([*zip(times, batches, strict=True), *self._unique_calls(producer)], key=lambda each: each[0])
+        return [Handover(number, at, batch) for number, (at, batch) in enumerate(timed)]
+
+    def _unique_calls(self, producer: int) -> Iterator[tuple[float, tuple[Order, ...]]]:
+        """Yield a producer's share of the calls. There are many keys, as later calls hide a missed one."""
+        dice = random.Random(f"{self.seed} unique")
+        for unique_key in range(math.ceil(self.jobs / _JOBS_PER_UNIQUE) if self.limits else 0):
+            begin = dice.uniform(0, self.seconds * _PRODUCING)
+            order = Order("medium", dice.uniform(*_LENGTHS["medium"]), "", None, dice.randrange(KEYS), unique_key)
+            for _ in range(_CALLS):
+                at = begin + dice.uniform(0, _CALLING)
+                if dice.randint(1, PRODUCERS) == producer:
+                    yield at, (order,)
 
     def faults(self) -> list[Fault]:
         """Return what is done to the processes, in order of time: about one thing a second."""
         dice = random.Random(f"{self.seed} faults")
-        kinds = _deal(dice, _FAULTS)
+        kinds = _deal(dice, _FAULTS | _LIMIT_FAULTS if self.limits else _FAULTS)
         faults = [_fault(dice, at, next(kinds)) for at in _spread(dice, self.seconds, 1.0, 1.0)]
         if self.hits_broker:
             faults += [_fault(dice, at, "broker") for at in _spread(dice, self.seconds, BROKER_EVERY, 0.5)]
@@ -150,6 +179,11 @@ def _order(dice: random.Random, kind: Kind) -> Order:
     how = dice.choice(DEATHS) if kind in {"killer", "poison"} else dice.choice(("raise", "retry"))
     delay = dice.uniform(_SHORTEST_DELAY, LONGEST_DELAY) if dice.randrange(_DELAYED) == 0 else None
     return Order(kind, dice.uniform(*_LENGTHS.get(kind, (0.0, 0.0))), how, delay)
+
+
+def _with_key(dice: random.Random, order: Order, turn: int) -> Order:
+    (key,) = dice.choices((turn, dice.randrange(KEYS), None), _KEY_WEIGHTS)
+    return msgspec.structs.replace(order, key=key)
 
 
 def _fault(dice: random.Random, at: float, kind: FaultKind) -> Fault:

@@ -13,6 +13,7 @@ import time
 
 import msgspec
 
+from dibs.chaos.gated_tasks import gated_call_of
 from dibs.chaos.plan import Handover, Plan, job_id
 from dibs.chaos.tasks import PEN, app, call_of
 from dibs.errors import BrokerError, HandoverUncertain
@@ -49,17 +50,19 @@ def produce(brief: Brief) -> None:
         time.sleep(max(0.0, brief.begin + handover.at - time.monotonic()))
         PEN.write("ask", key)
         for attempt in itertools.count():
-            if _hand_over(brief.run, handover, attempt):
+            if _hand_over(brief, handover, attempt):
                 break
             time.sleep(_PAUSE)
 
 
-def _hand_over(run: str, handover: Handover, attempt: int) -> bool:
+def _hand_over(brief: Brief, handover: Handover, attempt: int) -> bool:
     """Try once; tell whether the jobs are stored, or may be."""
     calls = []
-    ids = [job_id(run, PEN.number, handover, index, attempt) for index in range(len(handover.orders))]
+    ids = [job_id(brief.run, PEN.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
-        task, args = call_of(order)
+        task, args = gated_call_of(order) if brief.plan.limits == "enforced" else call_of(order)
+        if order.unique_key is not None:
+            PEN.write("call", name)  # its run may start before `enqueue` returns
         calls.append((task.using(id=name, delay=order.delay), args))
     try:
         if len(calls) == 1:

@@ -16,11 +16,14 @@ import msgspec
 from dibs.brokers.contract import Broker, PurgeState, QueueInfo
 from dibs.chaos.account import Account
 from dibs.chaos.crew import WORKERS, Crew
+from dibs.chaos.gated_tasks import gated_call_of
 from dibs.chaos.interruption import Interrupted, Interruption
-from dibs.chaos.plan import LONGEST_DELAY, PRODUCERS, Plan, orders_by_id
+from dibs.chaos.limits import LimitCheck
+from dibs.chaos.plan import LONGEST_DELAY, PRODUCERS, Order, Plan, orders_by_id
+from dibs.chaos.probes import Probes
 from dibs.chaos.producer import Brief
 from dibs.chaos.server import Server
-from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app, awork, work
+from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app
 from dibs.chaos.ticks import TickReport, Ticks
 from dibs.chaos.verdict import Findings, Report, judge, lines
 from dibs.chaos.wrecker import Wrecker
@@ -99,7 +102,8 @@ def run_chaos(options: Options) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        trial = _Trial(options, directory, Crew(directory, evidence, url), Evidence(evidence), interruption)
+        crew = Crew(directory, evidence, url, has_limits=options.plan.limits is not None)
+        trial = _Trial(options, directory, crew, Evidence(evidence), interruption)
         stack.callback(trial.leave)
         return trial.run()
 
@@ -122,6 +126,8 @@ class _Trial:
         self._account = Account(self._run)
         self._ticks = Ticks(app.url, self._run)
         self._has_all_ticks = False
+        self._orders = orders_by_id(self._plan, self._run)
+        self._probes = Probes(self._account, self._orders.values())
         self._wrecker = Wrecker(crew, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
@@ -202,8 +208,9 @@ class _Trial:
         measured; probably rabbitmq/ra#443.
         """
         self._ticks.start(self._plan)
-        for queue, task in ((PLAIN, work), (ASYNC, awork)):
-            task.using(id=f"{self._account.first}-{queue}", delay=LONGEST_DELAY).enqueue(0.0)
+        for order in (Order("quick", 0.0, "", None), Order("async", 0.0, "", None, 0 if self._plan.limits else None)):
+            task, args = gated_call_of(order)
+            task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
         self._crew.start_workers()
         deadline = time.monotonic() + _START_PATIENCE
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
@@ -217,7 +224,9 @@ class _Trial:
     def _make_faults(self) -> None:
         for fault in self._plan.faults():
             self._look_until(self._begin + fault.at)
-            self._wrecker.strike(fault)
+            # On a slow machine the kills outpace the restarts, and workers that are down compete for no key.
+            if not self._plan.limits or fault.kind == "broker" or self._crew.count_ready(self._account) > 2:
+                self._wrecker.strike(fault)
         self._look_until(self._begin + self._plan.seconds)
 
     def _drain(self) -> None:
@@ -239,7 +248,12 @@ class _Trial:
         if time.monotonic() - self._counted >= _COUNT_EVERY:
             self._has_all_ticks = self._ticks.collect()
             self._count()
-        return self._left == 0 and self._has_all_ticks and not self._account.open_for(self._dead)
+        if self._left != 0 or not self._has_all_ticks or self._account.open_for(self._dead):
+            return False
+        if self._plan.limits is None:
+            return True
+        check = LimitCheck(self._account, self._orders, self._wrecker.strikes, self._server.outages)
+        return not check.open_calls(self._dead) and self._probes.run()
 
     def _close(self, *, is_whole: bool) -> int:
         """End all processes, look a last time, clean up and report."""
@@ -255,7 +269,8 @@ class _Trial:
             self._account,
             Findings(
                 plan=self._plan,
-                orders=orders_by_id(self._plan, self._run),
+                orders=self._orders,
+                blocked=self._probes.blocked,
                 server=self._name,
                 dead=self._dead,
                 left=self._left,
@@ -351,13 +366,18 @@ class _Trial:
         if report.broken:
             self._is_kept = False
             screen.line(("BROKEN: ", "1;31"), ", ".join(report.broken), ".")
-            for job in (*report.lost, *report.wrongly_dead, *report.stored_though_refused)[:_SHOWN]:
+            for job in report.affected[:_SHOWN]:
                 screen.line(f"  {job}: {self._account.story(job, self._begin)}")
             screen.line(f"All evidence and the processes' output are in {self._directory}.")
         elif report.is_whole:
             screen.line(("Nothing was lost.", "1;32"))
         again = command(
-            "chaos", seed=self._plan.seed, jobs=report.jobs, seconds=f"{report.seconds:g}", url=self._options.url
+            "chaos",
+            seed=self._plan.seed,
+            jobs=report.jobs,
+            seconds=f"{report.seconds:g}",
+            limits=self._plan.limits,
+            url=self._options.url,
         )
         screen.line(f"To repeat this run: {again}")
         if self._options.url is not None:

@@ -29,7 +29,9 @@ NAMESPACE = "dibs-chaos"
 #: Where plain functions wait, and where coroutines do.
 PLAIN, ASYNC = "plain", "async"
 #: Retries come soon: nobody wants to wait for them.
-_SOON = Backoff(first=0.2, limit=1.0)
+SOON = Backoff(first=0.2, limit=1.0)
+#: Seconds between the records of a running job. They show how long a killed run lasted.
+PULSE = 0.05
 
 #: With a coroutine among its tasks, so its executors run everything on an event loop or beside it.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
@@ -47,8 +49,8 @@ def get_ready() -> None:
 
 def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
     def register(function: Callable[P, R]) -> Task[P, R, R]:
-        plain_app.task(queue=PLAIN, retries=retries, backoff=_SOON)(function)
-        made: Task[P, R, R] = app.task(queue=PLAIN, retries=retries, backoff=_SOON)(function)
+        plain_app.task(queue=PLAIN, retries=retries, backoff=SOON)(function)
+        made: Task[P, R, R] = app.task(queue=PLAIN, retries=retries, backoff=SOON)(function)
         return made
 
     return register
@@ -57,15 +59,17 @@ def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
 @_task()
 def work(seconds: float) -> None:
     """Take that long."""
-    with _recorded():
-        time.sleep(seconds)
+    with _recorded() as run:
+        for pause in _pulses(seconds, run):
+            time.sleep(pause)
 
 
-@app.task(queue=ASYNC, backoff=_SOON)
+@app.task(queue=ASYNC, backoff=SOON)
 async def awork(seconds: float) -> None:
     """Take that long without blocking the loop."""
-    with _recorded():
-        await asyncio.sleep(seconds)
+    with _recorded() as run:
+        for pause in _pulses(seconds, run):
+            await asyncio.sleep(pause)
 
 
 @_task()
@@ -121,16 +125,25 @@ def call_of(order: Order) -> tuple[AnyTask, tuple[Any, ...]]:
 
 
 @contextmanager
-def _recorded() -> Iterator[None]:
-    """Write down that a run begins, and how it ends. Of one that is cut off there is only the beginning."""
+def _recorded() -> Iterator[str]:
+    """Record a run's start and end, and yield its id. A killed run has no end."""
     job, run = current_job().id, new_id()
     PEN.write("start", job, run=run)
     try:
-        yield
+        yield run
     except BaseException:
         PEN.write("fail", job, run=run)
         raise
     PEN.write("end", job, run=run)
+
+
+def _pulses(seconds: float, run: str) -> Iterator[float]:
+    """Yield pauses that add up to `seconds`, and record a pulse between them."""
+    end = time.monotonic() + seconds
+    while (left := end - time.monotonic()) > PULSE:
+        yield PULSE
+        PEN.write("pulse", current_job().id, run=run)
+    yield max(0.0, left)
 
 
 def _die(how: str) -> None:

@@ -9,7 +9,8 @@ import msgspec
 
 from dibs.chaos.account import Account
 from dibs.chaos.crew import Surprise
-from dibs.chaos.plan import Order, Plan
+from dibs.chaos.limits import LimitCheck, LimitReport
+from dibs.chaos.plan import LIMIT, Order, Plan
 from dibs.chaos.redelivery import SETTLING, Waits, measure
 from dibs.chaos.server import Outage
 from dibs.chaos.ticks import TickReport
@@ -39,6 +40,8 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     #: False: the user ended it early, so what is open may still have come.
     is_whole: bool = True
     ticks: TickReport = msgspec.field(default_factory=TickReport)
+    #: The keys whose probes did not end.
+    blocked: Sequence[str] = ()
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
@@ -81,6 +84,16 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     #: Processes that ended by themselves, or not in order.
     surprises: list[Surprise]
     ticks: TickReport
+    #: None without `--limits`.
+    limits: LimitReport | None
+
+    @property
+    def affected(self) -> list[str]:
+        """The ids of the jobs for which a guarantee was broken."""
+        jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused]
+        if self.limits is not None:
+            jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
+        return list(dict.fromkeys(jobs))
 
     @property
     def broken(self) -> list[str]:
@@ -121,9 +134,16 @@ def judge(account: Account, findings: Findings) -> Report:
         begun=_distribution(len(account.runs.get(job, ())) for job in account.told),
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
         ticks=findings.ticks,
+        limits=_judge_limits(account, findings) if plan.limits else None,
         redelivery=measure(account, findings.strikes, findings.outages),
         surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
+
+
+def _judge_limits(account: Account, findings: Findings) -> LimitReport:
+    crashed = {job for job in findings.dead.keys() & account.runs.keys() if _is_expected(account, findings, job)}
+    check = LimitCheck(account, findings.orders, findings.strikes, findings.outages)
+    return check.report(crashed=crashed, blocked=findings.blocked, is_whole=findings.is_whole)
 
 
 def _is_expected(account: Account, findings: Findings, job: str) -> bool:
@@ -167,6 +187,8 @@ def lines(report: Report) -> list[Line]:
         rows += [Line("ticks", str(ticks.due), "of schedules"), _none("missing ticks", ticks.lost)]
         excused = Line("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
+    if report.limits is not None:
+        rows += _limit_lines(report.limits)
     if report.is_whole:
         rows = [row for row in rows if row.name != "open"]
     return rows + [
@@ -174,6 +196,21 @@ def lines(report: Report) -> list[Line]:
              f"{_ms(waits.worst)}")
         for who, waits in report.redelivery.items()
     ]  # fmt: skip
+
+
+def _limit_lines(limits: LimitReport) -> list[Line]:
+    rows = [
+        Line(
+            "limited jobs", str(limits.jobs), f"{limits.keys} keys; {limits.full_keys} reached the limit of {LIMIT}"
+        ),
+        Line("unique calls", str(limits.unique_calls), f"{limits.unique_keys} keys; {limits.unique_jobs} jobs ran"),
+        _none("over the limit", [overlap.key for overlap in limits.overlaps]),
+        _none("missed calls", limits.missed_calls),
+        _none("blocked keys", limits.blocked_keys),
+    ]
+    if limits.allowed_overlaps:
+        rows.append(Line("allowed overlaps", str(limits.allowed_overlaps), "with jobs of disconnected workers"))
+    return rows
 
 
 def _none(name: str, those: Sequence[str]) -> Line:

@@ -73,7 +73,10 @@ class Wrecker:
                 self._server.kill(pause=fault.pause)
                 return Strike("broker", time.monotonic())
             case _:
-                worker = self._choose_worker(fault)
+                owner = crew.find_owner() if fault.kind == "owner" else None
+                if fault.kind == "owner" and owner is None:  # on SQLite, or during an election
+                    fault = msgspec.structs.replace(fault, kind="supervisor")
+                worker = owner or self._choose_worker(fault)
                 return None if worker is None else self._hit(fault, worker)
 
     def _kill_executor(self, fault: Fault) -> Strike | None:

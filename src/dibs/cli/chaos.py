@@ -32,7 +32,17 @@ schedules:
   one job, or at least one if the broker is killed. They catch up 100 ticks, so
   the broker must return within 100 seconds.
 
-limits:
+unique jobs and limits:
+  With --limits, nine jobs in ten share 20 keys with a limit of 2, and the
+  producers also call a unique task. On RabbitMQ, some kills hit the worker
+  that coordinates them. The tasks' own records must show that no key exceeds
+  its limit, that a run starts after each unique call, and that every key is
+  free at the end. Only a job that ran while the broker was down may overlap
+  with others. "--limits unenforced" enqueues the same jobs without their keys,
+  to show that this check then fails. Faults are skipped while fewer than
+  three workers are up.
+
+requirements:
   The test needs Linux, and refuses to start if its queues have consumers.
   After a crash, RabbitMQ can hold a delayed job back for three minutes, so
   --patience must be longer than that.
@@ -62,6 +72,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         help="count unfinished jobs as lost after this long without progress (default: 240)",
     )  # fmt: skip
     parser.add_argument(
+        "--limits", nargs="?", const="enforced", choices=("enforced", "unenforced"),
+        help="also check unique jobs and limits (without a value: enforced)",
+    )  # fmt: skip
+    parser.add_argument(
         "--kill-broker",
         metavar="COMMAND",
         help="shell command that kills the broker, run every 20 seconds; requires --start-broker",
@@ -85,6 +99,7 @@ def run(options: argparse.Namespace) -> int:
         jobs=options.jobs,
         seconds=options.seconds,
         hits_broker=options.kill_broker is not None,
+        limits=options.limits,
     )
     return run_chaos(
         Options(
