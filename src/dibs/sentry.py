@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 
 from dibs.app import Dibs
@@ -46,12 +46,11 @@ def instrument(app: Dibs) -> None:
         app.on_dead(name=_TASK, priority=9, timeout=None, expires=None, keep=0, private=False)(_report_death)
 
 
-@contextmanager
-def _isolate(job: CurrentJob) -> Iterator[None]:
+def _isolate(job: CurrentJob) -> closing[ExitStack]:
     """Give the run its own breadcrumbs, and tag the events that the task captures itself."""
-    with _scope_for(job, job.attempt) as scope:
-        _SCOPE.set(scope)
-        yield
+    stack = ExitStack()
+    _SCOPE.set(stack.enter_context(_scope_for(job, job.attempt)))
+    return closing(stack)  # `contextmanager` must not see the exception: it fails on a frozen one
 
 
 @contextmanager
@@ -60,6 +59,7 @@ def _scope_for(job: CurrentJob | DeadJob, attempt: int) -> Iterator[sentry_sdk.S
     own = {"dibs.job_id": job.id, "dibs.task": job.task or "none", "dibs.queue": job.queue, "dibs.attempt": attempt}
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
+        scope.set_transaction_name(job.task or job.queue)
         for name, value in {**tags, **own}.items():
             scope.set_tag(name, str(value))
         yield scope
@@ -87,12 +87,10 @@ def _report_death(dead: DeadJob) -> None:
 
 def _capture(job: CurrentJob | DeadJob, kind: str, text: str) -> None:
     """Send an event without a stack, which Sentry groups by task and kind."""
-    name = job.task or job.queue
     sentry_sdk.capture_event(
         {
             "level": "error",
-            "transaction": name,
-            "fingerprint": ["dibs", name, kind],
+            "fingerprint": ["dibs", job.task or job.queue, kind],
             "exception": {"values": [{"type": kind, "value": text}]},
         }
     )

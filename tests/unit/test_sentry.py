@@ -1,6 +1,7 @@
 """The events of an instrumented app, as the real SDK gives them to its transport."""
 
 import json
+from dataclasses import dataclass
 
 import pytest
 import sentry_sdk
@@ -45,6 +46,7 @@ def test_only_the_final_failure_is_an_event(app, events, function):
 
     (event,) = events
     (error,) = event["exception"]["values"]
+    assert event["transaction"] == "charge"
     assert event["tags"] == {
         "order": "7",
         "dibs.job_id": failing.id,
@@ -54,6 +56,21 @@ def test_only_the_final_failure_is_an_event(app, events, function):
     }
     assert (error["type"], error["stacktrace"]["frames"][-1]["function"]) == ("ValueError", "charge")
     assert [each["message"] for each in event["breadcrumbs"]["values"]] == ["7"]
+
+
+def test_a_frozen_exception_keeps_its_class(app, events):
+    @dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    @app.task(name="charge", bury_on=Declined)
+    def decline():
+        raise Declined
+
+    decline.enqueue()
+
+    assert [getattr(each, "reason", "retry") for each in app.drain()] == ["buried"]
+    assert len(events) == 1
 
 
 def test_a_death_without_a_run_is_reported_despite_a_broken_hook(app, events):
