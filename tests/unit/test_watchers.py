@@ -6,7 +6,7 @@ import threading
 import pytest
 from msgspec.structs import replace
 
-from dibs import BrokerUnavailable, Dibs
+from dibs import BrokerUnavailable, Dibs, Progress
 from dibs.client import watch
 from tests.waiting import until
 
@@ -60,3 +60,13 @@ def test_a_ledger_that_lags_does_not_show_a_finished_job_as_ready(app):
     request.offer(replace(ready, status="done"), lag=3600)
 
     assert request.future.result(0).status == "done"
+
+
+def test_progress_that_arrives_before_the_start_does_not_show_as_ready(app):
+    ready = app.tasks["work"].enqueue().info()
+    request = watch._Request(ready.id, ready)
+
+    request.offer(replace(ready, progress=Progress(1, 2)), lag=3600)
+    request.offer(replace(ready, progress=Progress(1, 2), status="running"), lag=3600)
+
+    assert request.future.result(0).status == "running"

@@ -98,11 +98,12 @@ class _Request:
             self.future.set_result(info)
 
     def _is_doubtful(self, info: JobInfo | None) -> bool:
-        """Tell whether a late record may explain this: a new job looks unknown, and a finished one looks ready."""
+        """Tell whether a late record may explain this: a new job looks unknown, and a started one looks ready."""
         last = self._last
         if info is None or last is None:
             return info is None
-        return (last.status, info.status) == ("running", "ready") and info.attempt <= last.attempt
+        has_started = last.status == "running" or info.progress not in (None, last.progress)
+        return has_started and info.status == "ready" and info.attempt <= last.attempt
 
 
 def _state(info: JobInfo) -> object:
