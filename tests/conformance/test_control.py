@@ -41,7 +41,7 @@ def test_dead_letters_are_listed_by_id_filter_and_page(control):
 def test_replay_and_drop_change_only_the_selected_letters(app, control):
     assert asyncio.run(control.areplay("b1")) == 1
     assert asyncio.run(control.adrop(queue="a", tags={"order": 42})) == 1
-    assert ids(control.dead()) == ["a1", "b2"]
+    until(lambda: ids(control.dead()) == ["a1", "b2"])
 
     assert control.drop(tags={"order": "4*"}, queue="b", status="dead") == 1
     assert control.replay(all=True) == 1
@@ -60,7 +60,7 @@ def test_an_empty_or_invalid_filter_touches_nothing(control):
                 change(job_id, queue="a")
         assert change([], queue="a") == 0
 
-    assert len(control.dead()) == 4
+    until(lambda: len(control.dead()) == 4)
 
 
 def test_queues_are_counted_paused_resumed_and_purged(app):

@@ -88,7 +88,7 @@ def test_tags_that_a_worker_adds_are_indexed(app, mail):
         consumer.settle([(held, RetryIn(0, tagged))])
 
     until(lambda: found(app, tags={"order": 1}) == [job.id])
-    assert job.info().headers == {"tenant": "t"}
+    until(lambda: job.info().headers == {"tenant": "t"})
 
 
 def test_the_tags_and_headers_of_a_private_job_are_neither_shown_nor_searched(app, world):
