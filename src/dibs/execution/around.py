@@ -45,10 +45,11 @@ def call_inside(
 ) -> Any:
     """Call a plain function inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
-    (hook, is_for_coroutines), *rest = arounds
+    around, rest = arounds[0], arounds[1:]
+    hook = around.hook
     result, inner, depth = None, None, FORKS.depth
     try:
-        manager = _SKIPPED if is_for_coroutines else hook(job)
+        manager = _SKIPPED if around.is_for_coroutines else hook(job)
         if not hasattr(manager, "__enter__"):
             raise _unusable(hook, manager, function)
         with manager:
@@ -78,7 +79,7 @@ async def await_inside(
 ) -> Any:
     """Await a coroutine function inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
-    (hook, _), *rest = arounds
+    hook, rest = arounds[0].hook, arounds[1:]
     result, inner, depth = None, None, FORKS.depth
     try:
         manager = hook(job)
