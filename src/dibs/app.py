@@ -543,7 +543,7 @@ class Dibs:
 
         Raises:
             AppNotFound: the worker cannot import the app. The message has the traceback.
-            UnknownTask: importing the app does not register one of its tasks.
+            UnknownTask, UsageError: importing the app does not register one of its tasks, or one of its hooks.
             BadOption, UnknownQueue: an option is invalid.
             BadURL, BrokerError: the broker is `memory://`, or cannot be used.
         """
@@ -558,6 +558,7 @@ class Dibs:
             is_sandboxed=lambda: bool(APPS.sandboxes),
             url=self._connection.absolute_url,
             app=import_path,
+            hook_names=self._hooks.names_in_worker,
             queues=queues,
             processes=processes,
             slots=slots,

@@ -48,6 +48,7 @@ def instrument(app: Dibs, *, tracer_provider: TracerProvider | None = None) -> N
     """
     tracing = Tracing(app, tracer_provider)
     app._hooks.install("otel", Integration(Around(tracing.process), around_send=tracing.send))  # noqa: SLF001
+    app._origins.record()  # noqa: SLF001
 
 
 class Tracing:

@@ -67,9 +67,10 @@ def test_the_worker_has_the_modules_path_and_url_of_the_host_and_leaves_its_sign
         (RUN_ONE, "AppNotFound", 'Move it under `if __name__ == "__main__":`'),
         (f"if __name__ != '__main__': import absent\nelse:{RUN_ONE}", "AppNotFound", "No module named 'absent'"),
         (f"if __name__ == '__main__':\n    @app.task\n    def late(): ...{RUN_ONE}", "UnknownTask", "script.late"),
+        (f"if __name__ == '__main__':\n    app.on_stop(os.getpid){RUN_ONE}", "UsageError", "the hook getpid"),
         (f"if __name__ == '__main__':\n    app.use('memory://'){RUN_ONE}", "BadURL", "app.drain()"),
     ],
-    ids=["no-guard", "import-error", "hidden-task", "memory"],
+    ids=["no-guard", "import-error", "hidden-task", "hidden-hook", "memory"],
 )
 def test_a_failed_start_is_raised_in_the_host(project, code, error, text):
     project.write("script.py", JOBS, code)
@@ -93,6 +94,15 @@ def test_modules_are_imported_in_the_order_of_the_host(project):
     assert project.run("import web\nwith app.worker(): assert web.send.enqueue().result() == 'shop'") == 0
 
 
+def test_modules_that_only_declare_a_schedule_or_add_tracing_are_imported(project):
+    start = "from jobs import *\nimport dibs.otel\nprint('imported', __name__, flush=True)"
+    project.write("plan.py", start, "app.schedules.declare('pid', dibs.Every(days=1), supervisor_pid.prepare())")
+    project.write("tracing.py", start, "dibs.otel.instrument(app)")
+
+    assert project.run("import plan, tracing\nwith app.worker(): pass") == 0
+    assert (project.log.count("imported plan"), project.log.count("imported tracing")) == (2, 2)
+
+
 def test_an_app_that_no_module_holds_is_refused():
     with pytest.raises(AppNotFound, match="top level"), Dibs().worker():
         pass
@@ -107,7 +117,7 @@ def test_a_module_that_starts_a_worker_starts_none_when_dibs_imports_it(project,
     project.write("jobs.py", JOBS, "app.worker().__enter__()")
 
     assert project.start(*command.split()).wait(PATIENCE) == 0
-    assert len(project.supervisors) == workers
+    until(lambda: len(project.supervisors) == workers)
 
 
 def test_a_running_job_finishes_even_if_systemd_has_signalled_the_worker_too(project):

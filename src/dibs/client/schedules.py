@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from dibs.embedded.origins import Origins
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge
 from dibs.job import Job, Prepared, Source
 from dibs.model import codec
@@ -26,6 +27,8 @@ from dibs.task import AnyTask
 
 
 class _App(Source, Protocol):
+    _origins: Origins
+
     @property
     def tasks(self) -> Mapping[str, AnyTask]: ...
     def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]: ...
@@ -58,6 +61,7 @@ class Schedules:
         """
         definition = _check_size(_define(name, rule, call, is_declared=True))
         self._declare(name, lambda: definition)
+        self._app._origins.record()  # noqa: SLF001
 
     def put(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Store a schedule at run time. Arguments and errors are those of `declare`.

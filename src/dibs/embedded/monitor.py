@@ -92,7 +92,7 @@ class Monitor:
             log.warning("embedded worker exited and will restart delay=%.1fs cause=%s", delay, cause)
             if self._stopping.wait(delay):
                 return
-            self._launch = msgspec.structs.replace(self._launch, tasks=())  # the code on disk may be newer by now
+            self._launch = msgspec.structs.replace(self._launch, tasks=(), hooks=())  # the code on disk may be newer
 
     def _run_supervisor(self) -> int:
         """Return the exit code of a supervisor that became ready; otherwise raise the reason."""

@@ -19,8 +19,9 @@ class Launch(msgspec.Struct, frozen=True):
     host_pid: int
     #: The fields of `WorkerOptions`. The supervisor validates them.
     options: dict[str, Any]
-    #: The host's tasks, which the executors must also have.
+    #: The host's tasks and hooks, which the executors must also have.
     tasks: tuple[str, ...]
+    hooks: tuple[str, ...]
 
 
 class Startup(msgspec.Struct, frozen=True):

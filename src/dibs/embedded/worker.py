@@ -27,12 +27,14 @@ class EmbeddedWorker:
         /,
         *,
         is_sandboxed: Callable[[], bool],
+        hook_names: Callable[[], list[str]],
         **options: object,
     ) -> None:
         self._app = app
         self._origins = origins
         self._tasks = tasks
         self._is_sandboxed = is_sandboxed
+        self._hook_names = hook_names
         self._options = options
         self._monitor: Monitor | None = None
         for name, value in options.items():
@@ -68,7 +70,7 @@ class EmbeddedWorker:
             raise UsageError("This worker is already running. Call app.worker() again for a second one.")
         if not self._is_sandboxed() and may_start_worker():
             options = self._options | import_options(self._app, self._origins, self._options["app"])
-            self._monitor = Monitor(Launch(os.getpid(), options, tuple(self._tasks)))
+            self._monitor = Monitor(Launch(os.getpid(), options, tuple(self._tasks), tuple(self._hook_names())))
         return self._monitor
 
     @contextmanager

@@ -64,6 +64,11 @@ class Hooks:
             hooks.install(name, integration)
         return hooks if hooks.arounds else None
 
+    def names_in_worker(self) -> list[str]:
+        """Return the names of the users' `on_start`, `on_stop` and `around` hooks."""
+        arounds = [each.hook for each in self.arounds[len(self.integrations) :]]
+        return [str(name_of(hook)) for hook in (*self.on_start, *self.on_stop, *arounds)]
+
     def add_headers(self, message: Message) -> Message:
         """Return a job's message with the headers of `on_enqueue`. Its own headers win."""
         headers = codec.decode(codec.encode(user_headers(message.headers))) if message.headers else {}

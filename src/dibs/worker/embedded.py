@@ -57,6 +57,11 @@ def main(host: socket.socket) -> int:
                 f"Importing the app does not register {', '.join(missing)}. Define tasks at the top level of a "
                 'module, outside functions and `if __name__ == "__main__":`.'
             )
+        if missing := sorted(set(launch.hooks) - set(ready.hooks)):
+            raise errors.UsageError(
+                f"Importing the app does not register the hook {missing[0]}, so jobs would run without it. "
+                "Register hooks at the top level of a module."
+            )
         is_ready = True
         _send(host, Startup())
 

@@ -78,6 +78,7 @@ class Executor:
                 queues=app.declared(),
                 tasks=sorted(app.tasks),
                 on_dead=app._hooks.on_dead,  # noqa: SLF001
+                hooks=app._hooks.names_in_worker(),  # noqa: SLF001
                 schedules=self._schedules,
                 gating=app._gating,  # noqa: SLF001
             )

@@ -79,6 +79,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     gating: Gating = msgspec.field(default_factory=Gating)
     #: See `Member.declared`.
     schedules: bytes = b""
+    #: See `Hooks.names_in_worker`.
+    hooks: list[str] = []
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
