@@ -45,11 +45,10 @@ def call_inside(
 ) -> Any:
     """Call a plain function inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
-    around, rest = arounds[0], arounds[1:]
-    hook = around.hook
+    (hook, is_for_coroutines), *rest = arounds
     result, inner, depth = None, None, FORKS.depth
     try:
-        manager = _SKIPPED if around.is_for_coroutines else hook(job)
+        manager = _SKIPPED if is_for_coroutines else hook(job)
         if not hasattr(manager, "__enter__"):
             raise _unusable(hook, manager, function)
         with manager:
@@ -79,7 +78,7 @@ async def await_inside(
 ) -> Any:
     """Await a coroutine function inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
-    hook, rest = arounds[0].hook, arounds[1:]
+    (hook, _), *rest = arounds
     result, inner, depth = None, None, FORKS.depth
     try:
         manager = hook(job)
