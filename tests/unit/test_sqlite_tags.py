@@ -9,7 +9,7 @@ import pytest
 from dibs import Dibs, Done
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index import Index
-from dibs.brokers.sqlite import consumer
+from dibs.brokers.sqlite import consumer, rows
 from dibs.ledger import forgetting, schema, tables, tags
 from dibs.ledger.life import JobSelection
 from dibs.model.message import now_ms
@@ -61,6 +61,15 @@ def test_enqueue_in_adds_the_table_inside_the_callers_transaction(app, work, fil
     file.commit()
 
     assert found(app, tags={"order": 1}) == [added.id]
+
+
+def test_rows_that_differ_only_in_their_headers_share_one_conversion(monkeypatch):
+    messages = [job("q", headers=each) for each in ({"a": 1}, {}, {"dibs-tags": {"b": "2"}}, {"a": 1})]
+    convert, calls = rows.to_message, []
+    monkeypatch.setattr(rows, "to_message", lambda *args: calls.append(args) or convert(*args))
+
+    assert rows.to_messages([rows.to_row(each, "") for each in messages], "q") == messages
+    assert len(calls) == 1
 
 
 def test_tags_are_removed_with_their_job(app, work, file):

@@ -82,7 +82,7 @@ _BODY = slice(_OWN.index("body"), None, len(_OWN))
 _own_values = itemgetter(*map(_FIELDS.index, _OWN))
 #: What it mostly shares with its neighbours.
 _shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in _OWN))
-_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in _OWN))
+_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in {*_OWN, "headers"}))
 
 #: The columns that are the same for every plain job.
 _CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
@@ -266,14 +266,25 @@ def to_message(row: MessageRow, queue: str) -> Message:
 def to_messages(taken: Sequence[MessageRow], queue: str) -> list[Message]:
     """Return the messages of many rows, in their order.
 
-    Neighbours differ in id, time and body alone, mostly: a copy with these is had in a third of the time.
+    Most neighbours differ only in id, time, body and headers. A copy with these takes a third of the time.
     """
     messages: list[Message] = []
     for _, alike in groupby(taken, _common_columns):
         first, *others = alike
         message = to_message(first, queue)
         messages.append(message)
-        messages += [replace(message, id=row.id, enqueued=read_time(row.enqueued), body=row.body) for row in others]
+        messages += [
+            replace(message, id=row.id, enqueued=read_time(row.enqueued), body=row.body)
+            if row.headers == first.headers
+            else replace(
+                message,
+                id=row.id,
+                enqueued=read_time(row.enqueued),
+                body=row.body,
+                headers=_read_object(row.headers) if row.headers else {},
+            )
+            for row in others
+        ]
     return messages
 
 
@@ -295,7 +306,7 @@ def _read_object(text: str) -> dict[str, Any]:
         _PACKER.encode(value)  # as an executor gets it, which has no whole numbers of over 64 bits
     except (msgspec.DecodeError, RecursionError, OverflowError):
         return {"dibs-unreadable": text}
-    may_be_deep = text.count("{") + text.count("[") > HEADER_DEPTH
+    may_be_deep = len(text) > 2 * HEADER_DEPTH and text.count("{") + text.count("[") > HEADER_DEPTH
     return {"dibs-unreadable": text} if may_be_deep and _is_deep(value) else value
 
 

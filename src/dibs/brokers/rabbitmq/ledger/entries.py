@@ -374,7 +374,9 @@ def _visible_headers(message: Message) -> str | None:
 
 
 def _tags_header(message: Message) -> str | None:
-    headers = _gated_mark(message) | ({TAGS: tags} if (tags := visible_tags(message)) else {})
+    headers = _gated_mark(message)
+    if tags := visible_tags(message):
+        headers[TAGS] = tags
     return ENCODER.encode(headers).decode() if headers else None
 
 

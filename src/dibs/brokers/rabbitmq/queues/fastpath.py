@@ -9,7 +9,6 @@ from __future__ import annotations
 import struct
 from typing import Any, NamedTuple
 
-from dibs.brokers.rabbitmq.amqp.codec import decode_value
 from dibs.model.headers import TAGS
 from dibs.model.message import Message, is_its_own
 
@@ -29,6 +28,7 @@ _TAGS = b"\x09dibs-tagsF"
 _END = b"\x04dibs"
 
 _SIZE = struct.Struct(">I")
+_TYPE_AND_SIZE = struct.Struct(">cI")
 _LONG = struct.Struct(">q")
 _TIME = struct.Struct(">Q")
 #: The last second of the year 9999.
@@ -103,7 +103,7 @@ def decode(data: bytes) -> Plain | None:
         table_end = start + _SIZE.unpack_from(data, _TABLE)[0]
         headers = {}
         if data.startswith(_TAGS, start):
-            headers[TAGS], start = decode_value(data, start + len(_TAGS) - 1, 0)
+            headers[TAGS], start = _decode_tags(data, start + len(_TAGS))
         if not data.startswith(_PUT, start):
             return None
         start += len(_PUT)
@@ -126,13 +126,27 @@ def decode(data: bytes) -> Plain | None:
         place = end + 8
         end = place + 1 + data[place]
         task = data[place + 1 : end].decode()
-    except (struct.error, IndexError, UnicodeDecodeError):
+    except (struct.error, IndexError, ValueError):
         return None
     if data[end:] != _END or not job or not task or timestamp > _MOST_SECONDS:
         return None
     if enqueued is not None and not 0 <= enqueued <= _MOST_SECONDS * 1000:
         return None
     return Plain(put, priority, job, timestamp, enqueued, task, reply_to, returns, headers)
+
+
+def _decode_tags(data: bytes, start: int) -> tuple[dict[str, str], int]:
+    """Return a table of texts and its end. Raises `ValueError` for any other table."""
+    tags, place = {}, start + 4
+    end = place + _SIZE.unpack_from(data, start)[0]
+    while place < end:
+        name_end = place + 1 + data[place]
+        kind, size = _TYPE_AND_SIZE.unpack_from(data, name_end)
+        if kind != b"S":
+            raise ValueError(kind)
+        name, place = data[place + 1 : name_end].decode(), name_end + 5 + size
+        tags[name] = data[name_end + 5 : place].decode()
+    return tags, end
 
 
 def enqueued_header(message: Message) -> int | None:
