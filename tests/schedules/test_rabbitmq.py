@@ -9,7 +9,7 @@ import pytest
 
 from dibs import BadOption, Every, Limit
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, tracker
+from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, store, tracker
 from dibs.brokers.rabbitmq.schedules.state import Elected, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
@@ -214,6 +214,18 @@ def test_an_app_without_schedules_declares_nothing_for_them(stage):
     assert list(app.schedules) == []
     assert not stage.world.exists("dibs.schedules")
     assert not stage.world.exists("dibs.schedules.owner")
+
+
+def test_a_reader_stops_searching_for_a_missing_log_and_still_sees_the_first_schedule(stage, monkeypatch):
+    reader, web = stage.app(), stage.app()
+    web.control.resume("default")  # creates the control stream
+    searches = count_calls(monkeypatch, store, "exists")
+
+    assert [stored(reader) for _ in range(6)] == [{}] * 6
+    assert len(searches) == 2
+    web.schedules.put("note", MINUTELY, web.note.prepare())
+
+    assert list(stored(reader)) == ["note"]
 
 
 def documented_permissions(world, *rows):

@@ -30,6 +30,8 @@ _T = TypeVar("_T")
 
 #: Seconds before the log is opened again. RabbitMQ 3.10 closes a connection that uses a stream during its creation.
 _PAUSE = 0.2
+#: Seconds after which a missing log is searched again, although nothing has announced it.
+_SEARCH_EVERY = 600.0
 
 
 class RabbitSchedules:
@@ -43,6 +45,9 @@ class RabbitSchedules:
         self._timeout = timeout
         self._log: ScheduleLog | None = None
         self._is_announced = False
+        #: The end of the control stream when the log was last found missing, and until when that counts.
+        self._missing_at, self._missing_until = -1, 0.0
+        self._has_existed = False
         self._opening = asyncio.Lock()
 
     def read(self, name: str | None = None) -> list[Record]:
@@ -74,18 +79,30 @@ class RabbitSchedules:
     async def _open(self, connection: Connection, *, creates: bool) -> ScheduleLog | None:
         async with self._opening:
             if self._log is not None and not self._log.is_open:
-                self._log, self._is_announced = None, False
+                self._log, self._is_announced, self._has_existed = None, False, True
             is_first = creates and not self._is_announced
             if is_first and self.producer.topology.may_declare:
                 await topology.declare(connection, self._names)
             if self._log is None:
-                if not creates and not await exists(connection, topology.log_name(self._names)):
+                if not creates and not await self._has_log(connection):
                     return None
                 self._log = await ScheduleLog.open(connection, self._names)
             if is_first and self._streams is not None and not self._log.state.members:
                 await control.order(connection, self._streams, [InUse(topology.FEATURE)])
             self._is_announced |= creates
             return self._log
+
+    async def _has_log(self, connection: Connection) -> bool:
+        """The server logs each failed search, so repeat one only if the control stream may have announced the log."""
+        end = -1
+        if self._streams is not None and time.monotonic() < self._missing_until and not self._has_existed:
+            with suppress(exceptions.ChannelClosedByBroker):
+                if (end := await end_of(connection, self._names.control)) == self._missing_at:
+                    return False
+        if await exists(connection, topology.log_name(self._names)):
+            return True
+        self._missing_at, self._missing_until = end, time.monotonic() + _SEARCH_EVERY
+        return False
 
     async def _append(self, log: ScheduleLog, changes: Sequence[Change]) -> None:
         offset = 0
