@@ -7,6 +7,7 @@ import pytest
 from dibs import Dibs
 from dibs.chaos import probes
 from dibs.chaos.account import Account
+from dibs.chaos.pace import Pace
 from dibs.chaos.plan import KEYS, Order, Plan, orders_by_id
 from dibs.chaos.server import Outage
 from dibs.chaos.verdict import Findings, judge
@@ -103,6 +104,17 @@ def test_a_key_is_blocked_until_its_probe_has_ended(monkeypatch):
 
     assert (last.run(), last.blocked, len(sent)) == (False, ["unique key 0"], 3)
     assert verdict(blocked=last.blocked).broken == ["blocked keys"]
+
+
+def test_faults_wait_for_workers_and_for_limited_jobs():
+    account = Account("r")
+    pace = Pace(account, ORDERS)
+
+    assert [pace.admit(workers) for workers in (4, 2, 3, 4)] == [True, False, True, False]
+    account.done |= {f"r.plain.{each}" for each in range(10)}
+    assert not pace.admit(4)
+    account.done |= {f"r.a.{each}" for each in range(10)}
+    assert pace.admit(4)
 
 
 def test_the_plan_mixes_limited_unique_and_plain_jobs_and_kills_the_owner():

@@ -19,6 +19,7 @@ from dibs.chaos.crew import WORKERS, Crew
 from dibs.chaos.gated_tasks import gated_call_of
 from dibs.chaos.interruption import Interrupted, Interruption
 from dibs.chaos.limits import LimitCheck
+from dibs.chaos.pace import Pace
 from dibs.chaos.plan import LONGEST_DELAY, PRODUCERS, Order, Plan, orders_by_id
 from dibs.chaos.probes import Probes
 from dibs.chaos.producer import Brief
@@ -207,7 +208,8 @@ class _Trial:
         RabbitMQ that is killed within two seconds of making a queue can lose it with what was confirmed in it:
         measured; probably rabbitmq/ra#443.
         """
-        self._ticks.start(self._plan)
+        if self._plan.limits is None:  # the added kills can stop schedules for longer than they catch up
+            self._ticks.start(self._plan)
         for order in (Order("quick", 0.0, "", None), Order("async", 0.0, "", None, 0 if self._plan.limits else None)):
             task, args = gated_call_of(order)
             task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
@@ -222,10 +224,10 @@ class _Trial:
         self._crew.start_producers(Brief(self._plan, self._run, self._begin))
 
     def _make_faults(self) -> None:
+        pace = Pace(self._account, self._orders)
         for fault in self._plan.faults():
             self._look_until(self._begin + fault.at)
-            # On a slow machine the kills outpace the restarts, and workers that are down compete for no key.
-            if not self._plan.limits or fault.kind == "broker" or self._crew.count_ready(self._account) > 2:
+            if not self._plan.limits or fault.kind == "broker" or pace.admit(self._crew.count_ready(self._account)):
                 self._wrecker.strike(fault)
         self._look_until(self._begin + self._plan.seconds)
 

@@ -39,8 +39,8 @@ unique jobs and limits:
   its limit, that a run starts after each unique call, and that every key is
   free at the end. Only a job that ran while the broker was down may overlap
   with others. "--limits unenforced" enqueues the same jobs without their keys,
-  to show that this check then fails. Faults are skipped while fewer than
-  three workers are up.
+  to show that this check then fails. Faults are skipped while the workers
+  recover from earlier ones.
 
 requirements:
   The test needs Linux, and refuses to start if its queues have consumers.
@@ -73,7 +73,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     )  # fmt: skip
     parser.add_argument(
         "--limits", nargs="?", const="enforced", choices=("enforced", "unenforced"),
-        help="also check unique jobs and limits (without a value: enforced)",
+        help="check unique jobs and limits instead of schedules (without a value: enforced)",
     )  # fmt: skip
     parser.add_argument(
         "--kill-broker",
