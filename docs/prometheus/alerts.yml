@@ -10,6 +10,18 @@ groups:
         annotations:
           summary: "A job has waited {{ $value | humanizeDuration }} in queue {{ $labels.queue }}. Run: dibs top"
 
+      # One threshold fits every rule: a tick was due an hour ago, and no job has succeeded since. The 60 seconds allow
+      # for differences between clocks.
+      - alert: DibsScheduleHasNoSuccess
+        expr: >
+          max by (schedule) (dibs_schedule_last_success_timestamp_seconds) + 60
+          < max by (schedule) (dibs_schedule_last_due_timestamp_seconds offset 1h)
+          unless on (schedule) dibs_schedule_paused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Schedule {{ $labels.schedule }} was due over an hour ago and has not succeeded. Run: dibs schedules"
+
       - alert: DibsJobRunsTooLong
         expr: max by (queue) (dibs_worker_longest_running_seconds) > 3600
         labels: {severity: warning}

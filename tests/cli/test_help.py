@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
@@ -25,6 +26,8 @@ COMMANDS = [
     "resume",
     "dead",
     "purge",
+    "schedules",
+    "limits",
     "doctor",
     "demo",
     "chaos",
@@ -37,7 +40,7 @@ NEEDLESS = {"asyncio", "pika", "sqlite3", "ssl", "logging", "subprocess", "multi
 def test_help_names_every_command_exit_code_and_variable(shell: Shell) -> None:
     ran = shell.ok("--help")
 
-    assert all(f"\n    {command} " in ran.out for command in COMMANDS)
+    assert all(re.search(rf"\n    {command}\s", ran.out) for command in COMMANDS)
     assert all(f"\n  {code}  " in ran.out for code in (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 130))
     assert "DIBS_URL" in ran.out
     assert "DIBS_APP" in ran.out

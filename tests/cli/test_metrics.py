@@ -21,6 +21,7 @@ from dibs.worker import health
 from dibs.worker.frames import Ready
 from dibs.worker.probes import serving
 from tests.cli.conftest import Shell
+from tests.cli.test_limits import open_app
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.waiting import until
@@ -120,6 +121,25 @@ def test_outcomes_are_counted_by_queue_and_task(shell: Shell) -> None:
     assert samples["dibs_job_wait_seconds_sum", add] > 0
     assert samples["dibs_job_wait_seconds_bucket", (("le", "+Inf"), *add)] == 3
     assert samples["dibs_slots", ()] == 1
+
+
+def test_a_worker_reports_its_schedules_and_limits(shell, shared_world):
+    with open_app(shared_world, shell) as app:
+        code = TASKS.replace("import Dibs", "import Dibs, Every, Limit").replace(
+            "Dibs()", f"Dibs(namespace={app.namespace!r})"
+        )
+    code = code.replace('queue="slow"', 'queue="slow", limit=Limit("api", running=1)')
+    (shell.directory / "tasks.py").write_text(code + 'app.schedules.declare("sum", Every(seconds=1), add.prepare(1))')
+
+    with scraped(shell) as scraper:
+        until(lambda: scraper.value("dibs_schedule_last_success_timestamp_seconds", schedule="sum"))
+        for _ in range(2):
+            shell.ok("enqueue", "tasks:app.wait_for", '"go"')
+
+        until(lambda: scraper.value("dibs_limit_running", limit="api") == 1)
+        until(lambda: scraper.value("dibs_queue_blocked", queue="slow") == 1)
+        until(lambda: scraper.value("dibs_queue_ready", queue="slow") == 1)
+        until(lambda: scraper.value("dibs_queue_oldest_waiting_seconds", queue="slow") == 0)
 
 
 def test_what_runs_and_waits_is_seen_while_it_does(shell: Shell) -> None:

@@ -21,7 +21,14 @@ PAGES = ("/", "/queues", "/jobs", "/dead", "/workers")
 
 def test_every_page_says_what_is_to_be_done_where_there_is_nothing(browser: Browser, scene: Scene) -> None:
     with served(scene.app) as dashboard, eye(browser) as tab:
-        for path in (*PAGES, "/job?id=nobody", "/jobs?status=running", "/dead?reason=failed"):
+        for path in (
+            *PAGES,
+            "/schedules",
+            "/limits",
+            "/job?id=nobody",
+            "/jobs?status=running",
+            "/dead?reason=failed",
+        ):
             tab.open(dashboard.url + path)
 
             tab.check_modes()

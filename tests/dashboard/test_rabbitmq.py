@@ -99,7 +99,7 @@ def test_without_a_ledger_queues_are_shown_and_it_is_said_why(browser: Browser, 
 
     slow.enqueue(1.0)
     with served(app) as dashboard, eye(browser) as tab:
-        for path in ("/", "/queues", "/jobs", "/dead", "/workers", "/job?id=1"):
+        for path in ("/", "/queues", "/jobs", "/dead", "/workers", "/job?id=1", "/schedules", "/limits"):
             page = tab.open(dashboard.url + path)
             tab.check()
             expect(page.locator(".notice.warn")).to_contain_text("job history is unavailable")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import closing
-from importlib.metadata import version
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.doctor.diagnosis import diagnose
 from dibs.doctor.finding import Finding
 from dibs.doctor.scene import Scene, gather
+from dibs.version import VERSION
 
 
 def look(
@@ -25,7 +25,7 @@ def look(
     """Return all that is known, asked for through a broker that may make nothing."""
     broker = connect(url, namespace=namespace, handover_timeout=10, may_declare=False, may_create=False)
     with closing(broker):
-        return gather(broker, queues, tasks=tasks, version=version("dibs"), may_declare=may_declare, is_deep=is_deep)
+        return gather(broker, queues, tasks=tasks, version=VERSION, may_declare=may_declare, is_deep=is_deep)
 
 
 def found(scene: Scene) -> dict[str, Finding]:

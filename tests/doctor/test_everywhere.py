@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib.metadata import version
 
 import msgspec
 import pytest
@@ -13,6 +12,7 @@ from dibs.doctor.finding import Finding
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
+from dibs.version import VERSION
 from tests.conformance.asking import a_run, life, snapshot, status
 from tests.doctor.looking import found, look
 from tests.waiting import job, receive, receive_nothing, until
@@ -45,7 +45,7 @@ def find(world: World, name: str) -> Finding:
 
 def show(consumer: Consumer, **changes: object) -> Snapshot:
     """Have a consumer say that it is a worker with four idle slots."""
-    idle = {"version": version("dibs"), "tasks": ["known"], "executors": []}
+    idle = {"version": VERSION, "tasks": ["known"], "executors": []}
     shown = msgspec.structs.replace(snapshot("host:7"), **(idle | changes))
     consumer.show(shown)
     return shown

@@ -341,7 +341,7 @@ def test_damage_is_found_by_a_deep_look(world: SqliteWorld) -> None:
     world.open().send([job("mail", bytes(3000)) for _ in range(300)])
     world.restart()
     with world.path.open("r+b") as file:
-        file.seek(30 * 4096)
+        file.seek(100 * 4096)  # beyond the pages of the schema
         file.write(random.Random(0).randbytes(60 * 4096))
 
     assert "damaged" not in findings(world)

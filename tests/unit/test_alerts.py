@@ -12,6 +12,7 @@ from tests.interface import interface
 pytestmark = pytest.mark.slow  # `make quick` does not install promtool
 
 RULES = Path(__file__).parents[2] / "docs" / "prometheus" / "alerts.yml"
+DUE, SUCCESS = (f"dibs_schedule_last_{event}_timestamp_seconds" for event in ("due", "success"))
 #: One value per minute: the first value, its step, and the number of steps.
 HEALTHY = {
     "dibs_queue_ready": "3+0x90",
@@ -24,13 +25,18 @@ HEALTHY = {
     "dibs_jobs_total retry": "0+10x90",
     "dibs_worker_ready": "1+0x90",
     "dibs_worker_ending": "0+0x90",
+    DUE: "100000+60x90",
+    SUCCESS: "99900+60x90",
+    "dibs_schedule_paused": "0+0x90",
 }
+DAILY_FAILURE = {DUE: "13600+0x4 100000+0x85", SUCCESS: "13610+0x90"}
 STALLED = {"dibs_queue_oldest_waiting_seconds": "0+60x90"}
 UNSERVED = {"dibs_queue_consumers": "0+0x90"}
 NOT_READY = {"dibs_worker_ready": "0+0x90"}
 #: By alert: the changed series, a minute at which nothing fires yet, and one at which only this alert fires.
 FAULTS = {
     "DibsJobsWaitTooLong": (STALLED, 15, 16),
+    "DibsScheduleHasNoSuccess": (DAILY_FAILURE, 69, 70),
     "DibsJobRunsTooLong": ({"dibs_worker_longest_running_seconds": "0+60x90"}, 60, 61),
     "DibsQueueHasNoWorker": (UNSERVED, 4, 5),
     "DibsQueueStillPaused": (STALLED | UNSERVED | {"dibs_queue_paused": "1+0x90"}, 59, 60),
@@ -41,6 +47,10 @@ FAULTS = {
 }
 HARMLESS = [
     {},
+    DAILY_FAILURE | {"dibs_schedule_paused": "1+0x90"},
+    DAILY_FAILURE | {SUCCESS: "13610+0x74 104200+0x15"},  # run by hand
+    DAILY_FAILURE | {SUCCESS: "13610+0x4 99995+0x85"},  # the worker's clock is behind
+    {DUE: "0+0x90", SUCCESS: "0+0x90"},  # before the first tick
     UNSERVED | {"dibs_queue_ready": "0+0x90"},
     NOT_READY | {"dibs_worker_ending": "1+0x90"},
     {"dibs_jobs_total done": "0+0x90", "dibs_jobs_total retry": "0+0x90"},
@@ -49,10 +59,13 @@ HARMLESS = [
 
 def case(changes, *checks):
     series = [
-        {"series": f'{name}{{instance="{instance}",queue="mail",outcome="{outcome}"}}', "values": values}
+        {
+            "series": f'{name}{{instance="{instance}",queue="mail",schedule="report",outcome="{outcome}"}}',
+            "values": values,
+        }
         for key, values in (HEALTHY | changes).items()
         for name, _, outcome in [key.partition(" ")]
-        for instance in (["worker", "dashboard"] if name.startswith("dibs_queue") else ["worker"])
+        for instance in (["worker", "dashboard"] if name.startswith(("dibs_queue", "dibs_schedule")) else ["worker"])
     ]
     return {"interval": "1m", "input_series": series, "promql_expr_test": checks}
 
@@ -68,6 +81,7 @@ def firing(minute, *alerts):
 def test_each_alert_fires_once_for_its_fault_and_for_nothing_else(tmp_path):
     cases = [case(changes, firing(80)) for changes in HARMLESS]
     cases += [case(changes, firing(early), firing(due, alert)) for alert, (changes, early, due) in FAULTS.items()]
+    cases += [case({SUCCESS: "0+0x90"}, firing(64), firing(65, "DibsScheduleHasNoSuccess"))]
     path = tmp_path / "cases.yml"
     path.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": cases}))
 

@@ -40,6 +40,24 @@ def add_json(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
+def add_verb(
+    verbs: argparse._SubParsersAction[argparse.ArgumentParser],
+    name: str,
+    summary: str,
+    description: str,
+    *,
+    has_json: bool = False,
+) -> argparse.ArgumentParser:
+    """Add a verb to a command that also works without one. Shared options count before and after the verb."""
+    verb = verbs.add_parser(name, help=summary, description=description)
+    add_broker(verb)
+    if has_json:
+        add_json(verb)
+    for action in verb._actions:  # noqa: SLF001 -- a verb's default would replace the value before the verb
+        action.default = argparse.SUPPRESS
+    return verb
+
+
 def add_terms(parser: argparse.ArgumentParser) -> None:
     """Add the search by tags."""
     parser.add_argument(

@@ -44,6 +44,12 @@ findings on every broker:
                       many as in the hour before
   crashes             jobs crashed their executor, and are waiting or died in
                       the last two hours
+  schedule-overdue    a tick was not enqueued within ten seconds
+  schedule-failing    the last job of a schedule failed, or its rule is invalid
+  limit-set-by-hand   dibs limits set overrides the number in the code
+  workers-too-old     workers lack schedules, unique jobs or limits, which are
+                      in use
+  producers-too-old   unfinished jobs arrived without their key or limit
   versions-differ     workers run another version of dibs
   silent-consumer     a consumer is another program or a hanging worker
   clock-skew          a clock is more than five seconds off
@@ -79,6 +85,8 @@ findings on RabbitMQ:
   other-level         a delay queue has unexpected arguments
   lost-jobs           delayed jobs found no queue and are in dibs.dead
   overdue             delayed jobs are over a minute late
+  limits-full         more unique and limited jobs wait than a worker can hold
+  limits-unread       unique or limited jobs wait, and no worker reads them
   missing-rights      the user lacks a permission that a producer (problem) or
                       a worker (warning) needs
   no-ledger           a stream of the ledger is missing
@@ -160,6 +168,7 @@ def _examine(options: argparse.Namespace) -> Scene:
             app=options.app,
             url=options.url,
             may_declare=app.may_declare,
+            has_gated_tasks=bool(app._gating.limits or app._gating.unique_tasks),  # noqa: SLF001
             is_deep=options.deep,
         )
     finally:

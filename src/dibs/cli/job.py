@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 
 from dibs.cli import lives
@@ -14,6 +15,9 @@ Show one job: its tags, headers, runs, last error, progress, log, result and
 arguments. Times are in your time zone. The tags, headers, arguments, result
 and errors of a private job are not shown.
 
+If the job waits for a unique key or a limit, the jobs that hold it are named.
+The id of a merged call shows the job that does its work.
+
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
 lasted a second or two. A run is "interrupted" if it outlasted --grace or was
 killed because of another job. An interrupted run costs no attempt.
@@ -22,6 +26,10 @@ _EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
   runs               finished runs, oldest first: attempt, started, ended,
                      worker, outcome and error of each
+  waits_for          the full keys of a ready job: kind (unique or limit),
+                     name, label, allowed, running and holders (up to 20 job
+                     ids) of each; null if they could not be read
+  merged_id          the id that you gave, if it was merged into this job
   headers            the job's headers
   log                the last 100 log lines
   result             the return value, or null
@@ -44,12 +52,20 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print it."""
+    import msgspec  # noqa: PLC0415
+
+    from dibs.client.limits import read_blockers  # noqa: PLC0415
+
     with open_app(options) as app:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):
             info = job.info()
+        blockers = read_blockers(app.broker, info)
+    if blockers is None:
+        print("dibs: Could not check whether this job waits for a key or a limit.", file=sys.stderr)
+    merged_id = None if info.id == options.id else options.id
     if options.json:
-        print_json(lives.as_whole_json(info))
+        print_json(lives.as_whole_json(info) | {"waits_for": msgspec.to_builtins(blockers), "merged_id": merged_id})
     else:
-        print(lives.as_page(info, time.time()))
+        print(lives.as_page(info, time.time(), blockers or (), merged_id))
     return 0

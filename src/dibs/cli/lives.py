@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import datetime as dt
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.shown import age, clock, count, cut, iso, pretty, span, text_of
@@ -12,6 +13,7 @@ from dibs.model.raised import gist
 from dibs.text.escaping import amount, visible
 
 if TYPE_CHECKING:
+    from dibs.brokers.gate import Blocker
     from dibs.ledger.life import JobInfo, Progress, RunInfo
 
 _PRIVATE = "private: not shown"
@@ -97,10 +99,11 @@ def as_step(info: JobInfo, width: int) -> str:
     return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
 
-def as_page(info: JobInfo, now: float) -> str:
+def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_id: str | None = None) -> str:
     """Return all of a job. Times are the reader's own."""
     head: dict[str, Any] = {
         "id": info.id,
+        "merged": merged_id and f"the call {merged_id} was merged into this job",
         "task": info.task,
         "queue": info.queue,
         "tags": format_tags(info.tags),
@@ -121,6 +124,8 @@ def as_page(info: JobInfo, now: float) -> str:
     lines = [
         f"{name + ':':12}{'-' if value is None else value}" for name, value in head.items() if value or name in always
     ]
+    if blockers:
+        lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker))]
     if info.headers:
         lines += ["", "headers:", *(f"  {name}: {value!r}" for name, value in info.headers.items())]
     if info.runs:
@@ -135,6 +140,16 @@ def as_page(info: JobInfo, now: float) -> str:
     shown = _PRIVATE if info.is_private else info.note or "not kept" if info.body is None else pretty(info.body)
     lines += ["", "arguments:" if info.task else "body:", shown]
     return visible("\n".join(lines))
+
+
+def _blocker(blocker: Blocker) -> list[str]:
+    what = f"limit {blocker.name}" if blocker.kind == "limit" else "its unique key"
+    key = blocker.label and f" ({blocker.label})"
+    lines = [f"  {what}{key}: {blocker.running} of {blocker.allowed} running"]
+    lines += [f"    held by {holder}" for holder in blocker.holders]
+    if more := blocker.running - len(blocker.holders):
+        lines.append(f"    and {more} more")
+    return lines
 
 
 def _last(info: JobInfo) -> int | None:

@@ -46,7 +46,7 @@ values:
 exit codes:
   0    success
   1    broker or system error; dibs demo: a guarantee was broken
-  2    invalid option, name, URL, app or JSON; unknown job
+  2    invalid option, name, URL, app or JSON; unknown job or schedule
   3    not confirmed
   4    dibs chaos: a guarantee was broken
   5    dibs result: the job is dead
@@ -79,6 +79,8 @@ _COMMANDS = (
     "pause",
     "dead",
     "purge",
+    "schedules",
+    "limits",
     "doctor",
     "move",
     "dashboard",

@@ -63,7 +63,7 @@ def _cleaning(read: Callable[[str], Any], option: str) -> Callable[[str], Any]:
 
 
 def _clean(text: str, option: str) -> str:
-    if option not in {*QUEUE_OPTIONS, *ID_OPTIONS, "task", "reason", "terms"}:
+    if option not in {*QUEUE_OPTIONS, *ID_OPTIONS, "task", "reason", "terms", "schedules", "limit_name"}:
         return trimmed(text)
     if any("\ud800" <= sign <= "\udfff" for sign in text):
         raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8 text.")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
+from dibs.client.limits import set_limit
 from dibs.client.search import DeadFilters
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
@@ -67,6 +68,8 @@ class Question(NamedTuple):
     about: Mapping[str, int] = MappingProxyType({})
     #: A side effect to know about before answering.
     warning: str = ""
+    #: The label and the initial value of a number to enter.
+    number: tuple[str, int] | None = None
 
 
 class Action(NamedTuple):
@@ -80,6 +83,8 @@ class Action(NamedTuple):
     question: Callable[[DataSource, Form], Question] | None = None
     #: The word on the button that does it.
     verb: str = ""
+    #: The field for the rest of the button's value.
+    subject: str = "queue"
 
 
 def _pause(source: DataSource, form: Form) -> int:
@@ -90,6 +95,34 @@ def _pause(source: DataSource, form: Form) -> int:
 def _resume(source: DataSource, form: Form) -> int:
     source.control.resume(form.one("queue"))
     return 1
+
+
+def _by_name(change: Callable[[DataSource, str], object], said: str, question: str = "", verb: str = "") -> Action:
+    """Return an action on one schedule or limit. In `question`, `{}` stands for its name."""
+
+    def act(source: DataSource, form: Form) -> int:
+        change(source, form.one("name"))
+        return 1
+
+    def ask(_: DataSource, form: Form) -> Question:
+        return Question(question.format(form.one("name")))
+
+    return Action(act, said, ask if question else None, verb, subject="name")
+
+
+def _ask_limit(source: DataSource, form: Form) -> Question:
+    name = form.one("name")
+    numbers = {each.name: each.allowed for each in source.limits.get().limits if each.kind == "limit"}
+    return Question(
+        f"Change limit {name}?",
+        warning="The number applies to all workers at once, and survives deployments until you reset it.",
+        number=("Jobs at a time, per key", numbers.get(name, 1)),
+    )
+
+
+def _set_limit(source: DataSource, form: Form) -> int:
+    set_limit(source.broker, form.one("name"), running := form.number("number"))
+    return running
 
 
 def _ask_cancel(_: DataSource, form: Form) -> Question:
@@ -210,11 +243,27 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             "Cancel requested. It has no effect if the job has already finished.",
             _ask_cancel,
             "Cancel job",
+            subject="id",
         ),
         "replay": Action(_replay, "{n} replayed."),
         "drop": Action(_drop, "{n} dropped.", _ticked("Drop"), "Drop permanently"),
         "replay-all": Action(_replay_all, "{n} replayed.", _all_fitting("Replay"), "Replay"),
         "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently"),
+        "set-limit": Action(_set_limit, "Limit set to {n}.", _ask_limit, "Set limit", subject="name"),
+        "reset-limit": _by_name(
+            lambda source, name: set_limit(source.broker, name, None), "Limit reset to the number in the code."
+        ),
+        "pause-schedule": _by_name(lambda source, name: source.schedules.pause(name), "Schedule paused."),
+        "resume-schedule": _by_name(lambda source, name: source.schedules.resume(name), "Schedule resumed."),
+        "run-schedule": _by_name(
+            lambda source, name: source.schedules.run(name), "Job enqueued.", "Run schedule {} now?", "Run now"
+        ),
+        "remove-schedule": _by_name(
+            lambda source, name: source.schedules.remove(name),
+            "Schedule removed.",
+            "Remove schedule {} and its history?",
+            "Remove",
+        ),
     }
 )
 

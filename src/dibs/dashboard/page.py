@@ -55,7 +55,7 @@ def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
     """
     given: dict[str, str] = {}
     for name, typed in pairs:
-        value = read_name(typed) if name in {"id", "queue", "task"} else trimmed(typed)
+        value = read_name(typed) if name in {"id", "name", "queue", "task"} else trimmed(typed)
         if not value.isprintable():
             raise BadQuery(f"The URL parameter {name!r:.40} contains a control character.")
         if value:

@@ -31,6 +31,7 @@ from dibs.errors import BrokerError, DibsError
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.limits import of_limits
 from dibs.model.message import now_ms
 from dibs.text.spelling import full_task_name
 
@@ -39,10 +40,10 @@ _FORM_BYTES = 256 * 1024
 _FORM_FIELDS = 2000
 #: Seconds that a page waits for the broker; then it says so, and goes on by itself.
 _PATIENCE = 8.0
-#: Seconds that a scrape waits for the ledger.
-_LEDGER_PATIENCE = 3.0
-#: Threads that ask the broker: one is the poller's, so a slow action leaves some for pages.
-_THREADS = 4
+#: Seconds that a scrape waits for the ledger, the limits and the schedules.
+_SCRAPE_PATIENCE = 3.0
+#: Threads that ask the broker: one is the poller's and a scrape takes three, which leaves some for pages.
+_THREADS = 6
 #: From so many addresses somebody may try to log in at a time.
 _GUESTS = 32
 #: In an address, these say what was done; they are no part of what is looked at.
@@ -130,7 +131,9 @@ class Site:
         if not wanted or not wanted.isprintable():
             return RedirectResponse(f"{root}/jobs", 303)
         if job := await self._in_thread(lambda: self._source.job(wanted)):
-            return RedirectResponse(f"{root}/job?{urlencode({'id': job.id})}", 303)
+            return RedirectResponse(
+                f"{root}/job?{urlencode({'id': job.id if job.id == wanted.strip() else wanted})}", 303
+            )
         if is_term(wanted):
             return RedirectResponse(f"{root}/jobs?{urlencode({'tags': wanted})}", 303)
         tasks = await self._in_thread(self._source.all_tasks)
@@ -146,14 +149,25 @@ class Site:
             board = await asyncio.wait_for(self._in_thread(self._source.board), _PATIENCE)
         except TimeoutError:
             raise HTTPException(503, self._source.why_late(_PATIENCE)) from None
-        try:
-            since = await asyncio.wait_for(self._in_thread(lambda: self._source.ready_since(board)), _LEDGER_PATIENCE)
-        except (TimeoutError, BrokerError):  # the ages are then estimated, and the other metrics do not suffer
-            since = {}
-        text = render(
-            [*of_queues(board.queues, self._ages.measure(board.queues, since, board.at)), *of_workers(board.workers)]
+        since, gate, schedules = await asyncio.gather(
+            self._if_available(lambda: self._source.ready_since(board)),
+            self._if_available(self._source.limits.get),
+            self._if_available(self._source.schedule_metrics.get),
         )
-        return Response(text, media_type=CONTENT_TYPE)
+        families = [
+            *of_queues(board.queues, self._ages.measure(board.queues, since or {}, board.at, gate)),
+            *of_workers(board.workers),
+            *of_limits(gate, [queue.name for queue in board.queues]),
+            *(schedules or ()),
+        ]
+        return Response(render(families), media_type=CONTENT_TYPE)
+
+    async def _if_available(self, call: Callable[[], Any]) -> Any:
+        """Return None if a call fails or is slow, so that the other metrics are still served."""
+        try:
+            return await asyncio.wait_for(self._in_thread(call), _SCRAPE_PATIENCE)
+        except (TimeoutError, BrokerError):
+            return None
 
     # Writing
 
@@ -165,8 +179,8 @@ class Site:
         action = ACTIONS.get(name)
         if action is None:
             raise HTTPException(400, "Unknown action.")
-        if rest:  # the button says which queue, or which job
-            form = Form({**form.fields, "queue" if name != "cancel" else "id": [rest]})
+        if rest:
+            form = Form({**form.fields, action.subject: [rest]})
         if action.question is not None and "sure" not in form.fields:
             ask = action.question
             question = await self._in_thread(lambda: ask(self._source, form))

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Unpack
 import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo
+from dibs.client.limits import read_limits
+from dibs.client.schedules import Schedules
 from dibs.client.search import DeadFilters, JobFilters, select_dead
 from dibs.client.terms import parse_search
 from dibs.control import Control
@@ -25,7 +27,9 @@ from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.slots import running
 from dibs.ledger.snapshot import Snapshot
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
+from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
+from dibs.process.cache import Cached
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -89,6 +93,10 @@ class DataSource:
         self._depths: deque[tuple[int, dict[str, int]]] = deque(maxlen=_MINUTES)
         self._recorded_tasks: frozenset[str] = frozenset()
         self._tasks_fresh_until = 0.0
+        self.limits = Cached(lambda: read_limits(app.broker, app._gating.limits))  # noqa: SLF001
+        #: The time of the read, and all schedules.
+        self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
+        self.schedule_metrics = Cached(lambda: measure_schedules(app.broker))
 
     @property
     def broker(self) -> Broker:
@@ -99,6 +107,11 @@ class DataSource:
     def control(self) -> Control:
         """The app's `control`."""
         return self._app.control
+
+    @property
+    def schedules(self) -> Schedules:
+        """The app's `schedules`."""
+        return self._app.schedules
 
     @property
     def ledger(self) -> Ledger:
@@ -150,6 +163,8 @@ class DataSource:
     def forget(self) -> None:
         """Have the next `board` ask anew: something was changed. Waits for nobody."""
         self._last = []
+        for cached in (self.limits, self.schedule_list, self.schedule_metrics):
+            cached.forget()
 
     def ready_since(self, board: StatusBoard) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready, as far as the ledger knows."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import json
 import time
 from typing import Any
@@ -11,6 +12,7 @@ from markupsafe import Markup, escape
 from dibs.client.terms import format_tags
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
+from dibs.schedules.status import format_rule, format_time, to_ms
 from dibs.text.escaping import visible
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
@@ -26,6 +28,16 @@ SIGNS = {
     "retry": "↻",
     "lost": "⚡",
     "interrupted": "‖",
+    "waiting": "○",
+    "enqueued": "○",
+    "skipped": "»",
+    "missed": "–",
+    "gone": "?",
+    "active": "✓",
+    "paused": "‖",
+    "asleep": "○",
+    "overdue": "◷",
+    "failing": "✕",
 }
 #: In seconds, the longest first, each with the unit that its rest is told in.
 _UNITS = ((86_400, "d", 3_600, "h"), (3_600, "h", 60, "min"), (60, "min", 1, "s"))
@@ -75,6 +87,12 @@ def moment(ms: int | None, now: int | None = None) -> Markup:
 def ago(ms: int | None, now: int) -> str:
     """Return how long ago that was."""
     return "–" if ms is None else duration(max(0, now - ms)) + " ago"
+
+
+def relative(at: dt.datetime, now: int) -> str:
+    """Return "in 5 min" or "5 min ago"."""
+    ms = to_ms(at)
+    return f"in {duration(ms - now)}" if ms > now else ago(ms, now)
 
 
 def size(count: int) -> str:
@@ -144,6 +162,11 @@ FILTERS: dict[str, Any] = {
     "clock": clock,
     "moment": moment,
     "ago": ago,
+    "relative": relative,
+    "rule": format_rule,
+    "in_zone": format_time,
+    "sign": SIGNS.get,
+    "visible": visible,
     "size": size,
     "status": status,
     "clip": clip,

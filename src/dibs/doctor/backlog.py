@@ -81,6 +81,7 @@ def _overdue(scene: Scene) -> Iterator[Finding]:
         job
         for job in scene.waiting
         if job.due is not None and job.due < scene.now - _LATE and job.queue in empty and job.status == "ready"
+        if not scene.may_be_gated(job)
     ]
     for queue, number in sorted(Counter(job.queue for job in late).items()):
         yield Finding(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from dibs.doctor import backlog, clock, dead, file, ledger, rights, server, topology, workers
+from dibs.doctor import backlog, clock, dead, file, ledger, limits, rights, schedules, server, topology, workers
 from dibs.doctor.finding import SEVERITIES, Finding
 from dibs.doctor.scene import Scene
 
@@ -15,6 +15,8 @@ _CHECKS: tuple[Callable[[Scene], Iterable[Finding]], ...] = (
     rights.check,
     ledger.check,
     backlog.check,
+    limits.check,
+    schedules.check,
     workers.check,
     dead.check,
     clock.check,

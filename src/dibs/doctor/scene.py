@@ -8,10 +8,13 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo
-from dibs.errors import BrokerError
+from dibs.brokers.gate import GateReport
+from dibs.client.schedule_report import describe
+from dibs.errors import AccessRefused, BrokerError
 from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import Snapshot
 from dibs.model.facts import Facts
+from dibs.schedules.info import ScheduleInfo
 from dibs.text.commands import command
 
 #: So many jobs of a kind are looked at, the newest first.
@@ -47,8 +50,12 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     named: frozenset[str] = frozenset()
     #: Whether the app makes queues by itself.
     may_declare: bool = True
+    #: Whether the app has unique or limited tasks.
+    has_gated_tasks: bool = False
     queues: list[QueueInfo] = []
     workers: list[Snapshot] = []
+    gate: GateReport = GateReport(limits=[])
+    schedules: list[ScheduleInfo] = []
     #: How many jobs wait, by queue and task.
     backlog: Backlog = Backlog({})
     #: Jobs that are ready or delayed, the newest first.
@@ -63,6 +70,10 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     troubles: list[str] = []
     #: How much of the ledger was read before that took too long, and how much there is.
     unread: tuple[int, int] | None = None
+
+    def may_be_gated(self, job: JobInfo) -> bool:
+        """Tell whether a job may be waiting for a key or a limit."""
+        return bool(self.gate.unread) or any(job.task in limit.tasks for limit in self.gate.limits)
 
     def command(self, name: str, /, *arguments: object, **options: object) -> str:
         """Return a command of dibs for the broker that was examined."""
@@ -82,6 +93,7 @@ def gather(
     app: str | None = None,
     url: str | None = None,
     may_declare: bool = True,
+    has_gated_tasks: bool = False,
     is_deep: bool = False,
 ) -> Scene:
     """Look at everything.
@@ -93,6 +105,7 @@ def gather(
         version: of this dibs.
         app, url: as the user gave them, if at all.
         may_declare: whether the app makes queues by itself.
+        has_gated_tasks: whether the app has unique or limited tasks.
         is_deep: look for as long as it takes.
 
     Raises:
@@ -108,8 +121,9 @@ def gather(
         tasks=None if tasks is None else frozenset(tasks),
         named=frozenset(queue.name for queue in queues),
         may_declare=may_declare,
+        has_gated_tasks=has_gated_tasks,
     )
-    for ask in (_ask_queues, _ask_workers, _ask_jobs):
+    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
@@ -128,6 +142,23 @@ def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     if not scene.facts.has_workers:
         return scene
     return msgspec.structs.replace(scene, workers=broker.ledger.workers())
+
+
+def _ask_gate(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    return msgspec.structs.replace(scene, gate=broker.gate.report()) if scene.facts.has_queues else scene
+
+
+def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    try:
+        records = broker.schedules.read() if scene.facts.has_queues else []
+    except AccessRefused as error:  # an app without schedules needs no permission for them
+        facts = msgspec.structs.replace(scene.facts, not_asked=[*scene.facts.not_asked, f"schedules: {error}"])
+        return msgspec.structs.replace(scene, facts=facts)
+    has_ledger = scene.facts.has_jobs and scene.unread is None
+    records.sort(key=lambda record: record.name)
+    return msgspec.structs.replace(scene, schedules=describe(broker if has_ledger else None, records, {}))
 
 
 def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
@@ -161,7 +192,7 @@ def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
         scene,
         waiting=waiting,
         started=scene.started + _jobs(broker, JobSelection(statuses=_RUNNING, since=since)),
-        stuck=_find_stuck(scene, broker, waiting),
+        stuck=_find_stuck(scene, broker, [job for job in waiting if not scene.may_be_gated(job)]),
     )
 
 

@@ -2,13 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from dibs.doctor.finding import Finding, count
+from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.scene import Scene
+from dibs.ledger.snapshot import Snapshot
 
 #: So many workers are named at the most.
 _NAMED = 3
+
+
+def is_too_old(worker: Snapshot) -> bool:
+    """Tell whether a worker's version lacks schedules, unique jobs and limits."""
+    return worker.version.startswith("0.1.")
+
+
+def report_too_old(workers: Sequence[Snapshot], feature: str, why: str) -> Iterator[Finding]:
+    """Name those of these workers that are too old for a feature in use."""
+    if old := [f"{worker.worker} ({worker.version})" for worker in workers if is_too_old(worker)]:
+        yield Finding(
+            name="workers-too-old",
+            severity="problem" if len(old) == len(workers) else "warning",
+            what=f"These workers are too old for {feature}: {list_names(old)}.",
+            why=why,
+            mend="install dibs 0.2 or newer there, then restart these workers",
+        )
 
 
 def check(scene: Scene) -> Iterator[Finding]:

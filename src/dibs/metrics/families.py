@@ -20,7 +20,7 @@ def of_queues(queues: Sequence[QueueInfo], ages: Mapping[str, float] | None = No
         return Family(f"dibs_queue_{name}", "gauge", text, samples)
 
     return [
-        gauge("ready", "Messages that wait for a free slot.", lambda info: info.ready),
+        gauge("ready", "Messages that wait for a free slot, a key or a limit.", lambda info: info.ready),
         gauge(
             "running",
             "Messages that workers hold and have not acknowledged. Not on RabbitMQ.",
@@ -32,8 +32,9 @@ def of_queues(queues: Sequence[QueueInfo], ages: Mapping[str, float] | None = No
         gauge("paused", "1 while the queue is paused.", lambda info: int(info.is_paused)),
         gauge(
             "oldest_waiting_seconds",
-            "How long the oldest ready job has been ready; 0 if there is none. On RabbitMQ, the dashboard reads it "
-            "from the ledger, and a worker estimates it from its last job and from when the queue was last empty.",
+            "How long the oldest ready job has been ready; 0 if there is none. Blocked jobs do not count. On "
+            "RabbitMQ, the dashboard reads it from the ledger, and a worker estimates it from its last job and from "
+            "when the queue was last empty.",
             lambda info: (ages or {}).get(info.name),
         ),
     ]

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from dibs.dashboard.page import PageSpec
-from dibs.dashboard.pages import dead, job, jobs, overview, queues, workers
+from dibs.dashboard.pages import dead, job, jobs, limits, overview, queues, schedule, schedules, workers
 
 #: By path below the dashboard's root.
 PAGES: Mapping[str, PageSpec] = MappingProxyType(
-    {page.path: page for page in (overview.PAGE, queues.PAGE, jobs.PAGE, job.PAGE, dead.PAGE, workers.PAGE)}
+    {each.PAGE.path: each.PAGE for each in (overview, queues, jobs, job, dead, schedules, schedule, limits, workers)}
 )

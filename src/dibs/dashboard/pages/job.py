@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from dibs.client.limits import read_blockers
 from dibs.dashboard.lifeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
@@ -30,6 +31,7 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "board": board,
         "job": job,
         "now": now,
+        "blockers": read_blockers(source.broker, job),
         "life": draw(job, now),
         "arguments": _arguments(job, source.parameters(job.task)),
         "body": None if job.body is None else pretty(job.body),

@@ -92,7 +92,7 @@
 
   // Identifies a button across page loads. "Resume" takes the place of "Pause".
   function buttonKey(one) {
-    return `${location.pathname} ${one.value.replace(/^resume /, "pause ") || one.textContent}`;
+    return `${location.pathname} ${one.value.replace(/^resume/, "pause") || one.textContent}`;
   }
 
   // A button loads a new page. There the focus returns to that button, or else goes to the result of the action.

@@ -1,0 +1,19 @@
+"""Limits and unique keys: the jobs that run and wait."""
+
+from __future__ import annotations
+
+from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.source import DataSource
+from dibs.doctor.limits import check_gate
+from dibs.model.message import now_ms
+
+
+def look(source: DataSource, query: Query) -> Shown:
+    """Return the limits and the warnings about them."""
+    del query
+    board, report = source.board(), source.limits.get()
+    findings = list(check_gate(report, None if board.no_workers else board.workers))
+    return {"board": board, "limits": report.limits, "findings": findings, "now": now_ms()}
+
+
+PAGE = PageSpec("/limits", "Limits", "Limits", "limits.html", Query, look)

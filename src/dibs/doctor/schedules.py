@@ -1,0 +1,56 @@
+"""Findings about schedules. One finding covers many schedules, because there can be thousands."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from dibs.doctor.finding import Finding, count, list_names
+from dibs.doctor.scene import Scene
+from dibs.doctor.workers import is_too_old, report_too_old
+from dibs.schedules.info import ScheduleInfo
+from dibs.schedules.status import format_time, status_of, to_ms
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield the findings."""
+    enabled = [each for each in scene.schedules if not each.is_paused]
+    overdue: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
+    for schedule in enabled:
+        if status_of(schedule, scene.now) == "overdue":
+            overdue[schedule.queue].append(schedule)
+    for queue in sorted(overdue):
+        yield _overdue(scene, queue, overdue[queue])
+    if failing := [each for each in enabled if each.error]:
+        yield Finding(
+            name="schedule-failing",
+            severity="warning",
+            what=f"{count(len(failing), 'failing schedule')}: {_names(failing)}.",
+            why=f"The error of {failing[0].name!r} is: {failing[0].error}",
+            mend=scene.command("schedules show", failing[0].name),
+        )
+    if enabled:
+        yield from report_too_old(scene.workers, "schedules", "They enqueue no ticks.")
+
+
+def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
+    _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
+    mend = scene.worker_command(queue)
+    if all(map(is_too_old, scene.workers)):
+        why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
+    elif any(each.is_asleep for each in schedules):
+        why = "No worker both declares them and consumes their queue. Remove those that are obsolete."
+    else:
+        why = "Workers run, but enqueue no ticks. One may hang, lack a permission, or have a wrong clock."
+        mend = "check the workers' logs and clocks, then restart them"
+    return Finding(
+        name="schedule-overdue",
+        severity="problem",
+        what=f"{count(len(schedules), 'schedule')} of queue {queue!r} overdue since {since}: {_names(schedules)}.",
+        why=why,
+        mend=mend,
+    )
+
+
+def _names(schedules: Sequence[ScheduleInfo]) -> str:
+    return list_names([repr(each.name) for each in schedules])

@@ -1,0 +1,44 @@
+"""A value that is read again on demand, but less often the longer reading it takes."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from dibs.errors import BrokerBusy
+
+T = TypeVar("T")
+
+#: A value is reused for this multiple of the time that reading took, and for at most so many seconds.
+_FACTOR, _LONGEST = 20.0, 15.0
+#: Seconds that a call waits for another thread's read.
+_PATIENCE = 5.0
+
+
+class Cached(Generic[T]):
+    """Shares an expensive read of the broker between threads."""
+
+    def __init__(self, read: Callable[[], T]) -> None:
+        self._read = read
+        self._lock = threading.Lock()
+        #: The value and its expiry. `forget` replaces the list, which discards a read that began before.
+        self._last: list[tuple[T, float]] = []
+
+    def get(self) -> T:
+        """Return the value. Raises the read's error, or `BrokerBusy` if another thread's read takes too long."""
+        if not self._lock.acquire(timeout=_PATIENCE):
+            raise BrokerBusy(f"The broker has not answered for {_PATIENCE:.0f} seconds.")
+        try:
+            began, last = time.monotonic(), self._last
+            if not last or began >= last[0][1]:
+                value, ended = self._read(), time.monotonic()
+                last[:] = [(value, ended + min(_FACTOR * (ended - began), _LONGEST))]
+            return last[0][0]
+        finally:
+            self._lock.release()
+
+    def forget(self) -> None:
+        """Make the next `get` read again."""
+        self._last = []
