@@ -86,9 +86,12 @@ def _routes():
 
 
 def _metrics():
-    yield from (
-        f"metric {each.name} {each.kind}" for each in (*Tally([]).families(), *of_queues([]), *of_workers([]))
-    )
+    families = [*Tally([]).families(), *of_queues([]), *of_workers([])]
+    if hasattr(dibs, "Limit"):
+        from dibs.metrics import limits, schedules
+
+        families += [*limits.of_limits(None), *schedules.of_schedules([])]
+    yield from (f"metric {each.name} {each.kind}" for each in families)
     yield from (f"metric {name}" for name in re.findall(r'"(dibs_\w+)"', inspect.getsource(health)))
 
 

@@ -21,6 +21,8 @@ import dibs
 from dibs.cli.main import _parser
 from dibs.metrics.exposition import Family
 from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.limits import of_limits
+from dibs.metrics.schedules import of_schedules
 from dibs.metrics.tally import Tally
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
@@ -205,6 +207,10 @@ def _metrics():
         ),
         "## Queues\n\nServed by the dashboard, and by each worker for its own queues, with the label `queue`. Values "
         "are up to five seconds old, and absent while the broker is unreachable.": of_queues([]),
+        "## Limits\n\nServed by workers and the dashboard, with the label `limit`, or `queue` for "
+        "`dibs_queue_blocked`. Keys are never labels.": of_limits(None),
+        "## Schedules\n\nServed by the dashboard and by workers that declare schedules, with the label `schedule`. "
+        "Absent for schedules that were added at run time, and with `ledger=off`.": of_schedules([]),
         "## Workers\n\nServed by each worker, and by the dashboard with the label `worker`. `dibs_worker_info` has "
         "the labels `worker`, `host`, `version` and `app`. Only workers serve `dibs_worker_ready`, and only the "
         "dashboard serves `dibs_worker_jobs_total`, by `outcome`.": [*of_workers([]), ready],

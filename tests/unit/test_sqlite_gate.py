@@ -141,8 +141,9 @@ def test_a_new_worker_finds_parked_jobs_that_an_older_version_moved_here(shop, s
     assert shop.start(job, on=shop.consume())
 
 
-def test_the_age_of_the_oldest_ready_job_includes_parked_jobs(shop):
+def test_the_gate_and_not_the_ledger_reports_the_age_of_parked_jobs(shop):
     shop.limited.using(delay=3600, queue="other").enqueue(7)
     job = shop.limited.enqueue(7)
 
-    assert shop.app.broker.ledger.ready_since(["default", "other"]) == {"default": job.info().enqueued}
+    assert shop.app.broker.ledger.ready_since(["default", "other"]) == {}
+    assert shop.app.broker.gate.report().ready_since == {"default": job.info().enqueued}

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import sqlite3
 
-from dibs.ledger.tables import PARKED
-
 #: Jobs read per priority. More than one, because a job that was delayed keeps its early position.
 _FRONT = 1000
 
@@ -23,10 +21,6 @@ _DUE = """
 SELECT id, max(ifnull(enqueued, 0), due) FROM dibs_jobs
 WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
-_PARKED = f"""
-SELECT id, max(ifnull(enqueued, 0), due - {PARKED}) FROM dibs_jobs
-WHERE state = 1 AND queue = ? AND due BETWEEN {PARKED} + ? AND {PARKED} + ? ORDER BY due LIMIT ?
-"""  # noqa: S608 -- of constants
 
 
 def ready_times(connection: sqlite3.Connection, queue: str, *, now: int, extra: int = 0) -> dict[str, int]:
@@ -40,8 +34,6 @@ def ready_times(connection: sqlite3.Connection, queue: str, *, now: int, extra: 
     """
     limit = _FRONT + extra
     rows = connection.execute(_DUE, (queue, now, limit)).fetchall()
-    for times in ((0, 0), (1, now)):  # without a delay, and with one
-        rows += connection.execute(_PARKED, (queue, *times, limit))
     priority = 2**63 - 1
     while (priority := connection.execute(_NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
         rows += connection.execute(_READY, (queue, priority, limit))

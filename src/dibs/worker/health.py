@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import threading
 import time
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, QueueInfo
+from dibs.brokers.gate import GateReport
 from dibs.errors import BrokerError
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
+from dibs.metrics.limits import of_limits
+from dibs.metrics.schedules import measure_schedules
 from dibs.metrics.tally import Tally
 from dibs.model.message import now_ms
+from dibs.process.cache import Cached
 from dibs.worker.broker_client import BrokerClient
 from dibs.worker.frames import Ready
 from dibs.worker.shutdown import Shutdown
@@ -85,8 +90,13 @@ class Health:
         if self._depths is not None:
             # RabbitMQ counts no consumer of a busy worker that has given up its own: this one is there all the same.
             queues = [replace(info, consumers=max(info.consumers, int(is_ready))) for info in self._depths.ask()]
-            since = ({} if tally is None else tally.last_ready_since()) | self._depths.ready_since
-            families += of_queues(queues, self._ages.measure(queues, since, self._depths.counted))
+            gate, schedules = self._depths.features()
+            # Unique and limited jobs do not start in order, so the last job says nothing about the others.
+            gated = {*gate.blocked, *gate.ready_since} if gate else set()
+            estimates = {} if tally is None else tally.last_ready_since()
+            since = {queue: at for queue, at in estimates.items() if queue not in gated} | self._depths.ready_since
+            families += of_queues(queues, self._ages.measure(queues, since, self._depths.counted, gate))
+            families += [*of_limits(gate, self._client.queues), *schedules]
         return render(families)
 
     def close(self) -> None:
@@ -105,6 +115,7 @@ class QueueCounts:
         self._broker: Broker | None = None
         self._asked = -_FRESH
         self._infos: list[QueueInfo] = []
+        self._features = Cached(self._read_features)
         #: The time of the last count, and `Ledger.ready_since` at that time.
         self.counted = 0
         self.ready_since: dict[str, int] = {}
@@ -120,6 +131,21 @@ class QueueCounts:
             finally:
                 self._lock.release()
         return []
+
+    def features(self) -> tuple[GateReport | None, list[Family]]:
+        """Return the gate's report and the metrics of schedules, as far as the broker answers. Call `ask` first."""
+        with suppress(BrokerError):
+            return self._features.get()
+        return None, []
+
+    def _read_features(self) -> tuple[GateReport | None, list[Family]]:
+        gate, schedules = None, []
+        if self._broker is not None and self._infos:
+            with suppress(BrokerError):
+                gate = self._broker.gate.report()
+            with suppress(BrokerError):
+                schedules = measure_schedules(self._broker) if self._ready.schedules else []
+        return gate, schedules
 
     def _count(self) -> list[QueueInfo]:
         ready = self._ready
