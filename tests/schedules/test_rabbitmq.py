@@ -118,6 +118,23 @@ def test_opening_the_log_reads_only_from_its_last_checkpoint_and_ignores_garbage
     assert len(applied) <= 21
 
 
+def test_a_backlog_in_the_ledger_delays_only_the_ticks_that_depend_on_it(stage, monkeypatch):
+    async def distant_end(*_):
+        return 10**9
+
+    app = stage.app(schedule=OVERLAPPING)
+    app.schedules.declare("single", MINUTELY, app.note.prepare())
+    stage.tick(app)
+    stage.tick(app, minutes=1)
+    monkeypatch.setattr(tracker, "end_of", distant_end)
+
+    stage.advance(minutes=1)
+    stage.start(app)
+
+    until(lambda: len(stored(app)["note"].ticks) == 2)
+    assert history(app, "single") == ["00:01 waiting"]
+
+
 def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeypatch):
     monkeypatch.setattr(tracker, "_HELD_FOR", 0)
     app = stage.app(schedule=MINUTELY)

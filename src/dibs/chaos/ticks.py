@@ -7,16 +7,19 @@ was enqueued twice, and is not a redelivery.
 from __future__ import annotations
 
 import math
+import time
 from collections import Counter
+from contextlib import closing
 
 import msgspec
 
 from dibs.app import Dibs
 from dibs.chaos.plan import Plan
 from dibs.chaos.tasks import NAMESPACE
-from dibs.current import current_job
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
+from dibs.outcome import Done
+from dibs.process.readable import is_readable
 from dibs.schedules.records import tick_id
 from dibs.schedules.rules import Every
 
@@ -24,6 +27,8 @@ _QUEUE = "ticks"
 #: A run has about as many ticks as jobs, up to this number, or one per second.
 _TICKS = 1050
 _SECOND = 1000
+#: Jobs that are received at once, seconds of silence that end a count, and the longest count.
+_BATCH, _SILENCE, _LONGEST_COUNT = 500, 0.5, 5.0
 
 
 class TickReport(msgspec.Struct, frozen=True):
@@ -40,7 +45,7 @@ class Ticks:
     def __init__(self, url: str, run: str) -> None:
         self._app = Dibs(url, namespace=NAMESPACE)
         self._seen: Counter[str] = Counter()
-        self._task = self._app.task(name="tick", queue=_QUEUE)(lambda: self._seen.update([current_job().id]))
+        self._task = self._app.task(name="tick", queue=_QUEUE)(lambda: None)
         self._run = run
         self._created: dict[str, int] = {}
         self._end = 0
@@ -62,9 +67,9 @@ class Ticks:
         """Expect all ticks until now."""
         self._end = now_ms() // _SECOND * _SECOND
         self._due = [
-            tick_id(name, time)
+            tick_id(name, tick)
             for name, created in self._created.items()
-            for time in range(self._end, created, -_SECOND)
+            for tick in range(self._end, created, -_SECOND)
         ]
 
     def collect(self) -> bool:
@@ -75,7 +80,7 @@ class Ticks:
                 if record.position.cursor >= self._end:
                     self._app.schedules.remove(record.name)
             if any(info.ready for info in broker.queues() if info.name == _QUEUE):
-                self._app.drain()
+                self._count_jobs()
         except BrokerError:  # it has not restarted yet
             return False
         return self.progress == len(self._due)
@@ -94,3 +99,13 @@ class Ticks:
     def close(self) -> None:
         """Close the connections."""
         self._app.close()
+
+    def _count_jobs(self) -> None:
+        with closing(self._app.broker.consume([_QUEUE], limit=_BATCH)) as consumer:
+            deadline = time.monotonic() + _LONGEST_COUNT
+            while time.monotonic() < deadline:
+                if deliveries := consumer.receive(_BATCH):
+                    self._seen.update(delivery.message.id for delivery in deliveries)
+                    consumer.settle([(delivery, Done()) for delivery in deliveries])
+                elif not is_readable(consumer, _SILENCE):
+                    return

@@ -41,7 +41,7 @@ _SEARCH_EVERY, _HELD_FOR = 2.0, 10.0
 _MISSES = 4
 #: The most messages of the ledger that a successor must read again.
 _REREAD = 5000
-#: Seconds for a roll call, and that one turn waits for a backlog in the ledger.
+#: Seconds for a question to the workers.
 _TIMEOUT = 10.0
 
 
@@ -57,6 +57,8 @@ class Tracker:
         self._streams = receiver.streams
         self._events: list[Event] = []
         self._reader: StreamReader | None = None
+        #: The end of the ledger when the reader was opened, and whether events before it are still to be taken.
+        self._backlog_end, self._has_backlog = 0, False
         self._replies: Replies | None = None
         self._asker: Asker | None = None
         self._threads = Pool("dibs-search", is_daemon=True)
@@ -70,12 +72,14 @@ class Tracker:
 
     @property
     def has_doubts(self) -> bool:
-        """Whether a job may have to be published again."""
-        return any(job.stage == "sent" for job_id in self._misses if (job := self._state.jobs.get(job_id)))
+        """Whether outcomes are unread, or a job may have to be published again."""
+        suspects = filter(None, map(self._state.jobs.get, self._misses))
+        return self._has_backlog or any(job.stage == "sent" for job in suspects)
 
     def is_searching(self, record: Record) -> bool:
-        """Tell whether the schedule's tick must wait, because the job that would make it skip may be gone."""
-        return not record.definition.overlap and any(job_id in self._misses for job_id in record.unfinished())
+        """Tell whether the schedule's tick must wait, because the job that would make it skip may have ended."""
+        unfinished = () if record.definition.overlap else record.unfinished()
+        return any(self._has_backlog or job_id in self._misses for job_id in unfinished)
 
     async def offset(self) -> int:
         """Return an offset of the ledger before the outcomes of all jobs that are enqueued from now on."""
@@ -106,14 +110,13 @@ class Tracker:
                 start=start if 0 < start <= end else "first",  # a shorter ledger is a new one
                 on_batch=self._take,
             )
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_TIMEOUT):
-                    await self._reader.reach(end)
+            self._backlog_end = end
 
     def take_events(self) -> list[Event]:
         """Return the events since the last call."""
         events, self._events = self._events, []
         offset = self._reader and self._reader.next
+        self._has_backlog = self._reader is not None and (offset or 0) < self._backlog_end
         if offset and (events or offset - self._state.ledger_offset > _REREAD):
             events.append(LedgerRead(offset))
         return events
@@ -152,7 +155,7 @@ class Tracker:
                     self._events.append(Ended(jobs[entry.id].name, entry.id, "skipped", 0))
                 elif type(entry) is entries.Purged:
                     self._purge(entry)
-        if self._events:
+        if self._events or self._has_backlog:
             self._log.news.set()
 
     def _end(self, entry: entries.Ended) -> None:
