@@ -262,7 +262,8 @@ class _Trial:
         self._crew.end()
         self._server.mend()
         deadline = time.monotonic() + (_COUNT_PATIENCE if is_whole else 0.0)
-        self._count()
+        if not (is_whole and self._plan.limits):  # without a worker, RabbitMQ's count of limited jobs is an estimate
+            self._count()
         while self._left != 0 and time.monotonic() < deadline:  # a server's count may lag behind
             time.sleep(_LOOK_EVERY)
             self._count()
