@@ -62,13 +62,12 @@ class RecordingStore(Store):
         """Tell whether a consumer of these queues would receive a job."""
         with self.open():
             active = set(queues) - self.paused
-            is_plain = (entry.keys is None for entry in self.select_all(active, "ready"))
-            return any(is_plain) or any(gate.startable(self, active))
+            return self.next_ready(active) is not None or any(gate.startable(self, active))
 
     def deadlines(self) -> list[int]:
-        """Return the future times at which a job becomes due, or expires while it waits for a key."""
+        """Return the next times at which a job becomes due, or expires while it waits for a key."""
         with self.open():
-            dues = [entry.message.due or 0 for entry in self.select_all(self.queues, "delayed")]
+            dues = self.next_dues(self.queues)
             return [time for time in dues + gate.expiries(self, self.queues) if time > now_ms()]
 
 
@@ -120,7 +119,11 @@ class _AwaitingConsumer(MemoryConsumer):
         self._awaited = awaited
 
     def receive(self, limit: int) -> list[Delivery]:
-        with self._store.open():
+        with self._store.open() as store:
+            job = self._awaited
+            is_served = job.message.queue in self.queues - store.paused and store.find(job.message.id) is job
+            if is_served and job.status == "ready" and job.keys is None:
+                return self._hold([job][:limit])
             startable = super().receive(sys.maxsize if self._awaited.status == "ready" else 0)
             startable.sort(key=lambda delivery: delivery is not self._awaited.delivery)
             if others := startable[limit:]:

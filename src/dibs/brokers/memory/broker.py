@@ -153,6 +153,7 @@ class MemoryBroker:
             chosen = _select_dead(store, queue, selection)
             for entry in chosen:
                 entry.replay(next(store.numbers))
+                store.changed(entry)
         self._store.wake()
         return len(chosen)
 

@@ -62,7 +62,7 @@ class MemoryConsumer:
     def timeout(self) -> float | None:
         """Seconds until the next delayed message of these queues is due."""
         with self._store.open() as store:
-            dues = [entry.message.due or 0 for entry in store.select_all(self.queues, "delayed")]
+            dues = store.next_dues(self.queues)
             dues += [time for time in gate.expiries(store, self.queues) if time > self._received_at]
         return max(0.0, (min(dues) - now_ms()) / 1000) if dues else None
 
@@ -76,19 +76,21 @@ class MemoryConsumer:
             except BlockingIOError:
                 pass  # called because a slot fell free, not because there was news
             queues, self._received_at = self.queues - store.paused, now_ms()
-            plain = [entry for entry in store.select_all(queues, "ready") if entry.keys is None]
-            plain.sort(key=lambda entry: -entry.message.priority)
+            plain = iter(lambda: store.next_ready(queues), None)
             return self._turns.take(
                 limit,
                 lambda room: self._hold(islice(gate.startable(store, queues), room)),
-                lambda room: self._hold(plain[:room]),
+                lambda room: self._hold(islice(plain, room)),
             )
 
     def _hold(self, entries: Iterable[Entry]) -> list[Delivery]:
-        # Receipts are counted over all consumers, so that no other consumer's receipt fits.
-        taken = {next(self._store.numbers): entry for entry in entries}
-        self._held |= taken
-        return [entry.begin(receipt) for receipt, entry in taken.items()]
+        deliveries = []
+        for entry in entries:
+            receipt = next(self._store.numbers)  # shared by all consumers, so that no other consumer's receipt fits
+            self._held[receipt] = entry
+            deliveries.append(entry.begin(receipt))
+            self._store.changed(entry)
+        return deliveries
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
         """Record outcomes. See `Consumer.settle`."""

@@ -21,7 +21,7 @@ class MemoryGate:
     def report(self) -> GateReport:
         """Return what runs and what waits."""
         with self._store.open() as store:
-            return make_report(_groups(list(store.entries.values())), _declared(store), store.overrides)
+            return make_report(_groups(list(store.gated.values())), _declared(store), store.overrides)
 
     def blockers(self, job_id: str) -> list[Blocker]:
         """Return the full keys of a waiting job."""
@@ -53,6 +53,7 @@ def merge(store: Store, call: Entry) -> str | None:
     if alike := [entry for entry, keys in _waiting(store) if keys.unique == unique and not _is_expired(entry, now)]:
         job = min(alike, key=lambda entry: (max(entry.message.due or 0, now), entry.seq))
         job.message = bring_forward(job.message, call.message)
+        store.changed(job)
         return job.message.id
     running = (entry for entry, keys in _holders(store) if keys.unique == unique and entry.cancel_asked is None)
     return next((entry.message.id for entry in running), None) if call.keys.skips else None
@@ -83,7 +84,7 @@ def _is_expired(entry: Entry, now: int) -> bool:
 
 
 def _gated(store: Store, *statuses: str) -> list[tuple[Entry, Keys]]:
-    return [(each, each.keys) for each in list(store.entries.values()) if each.keys and each.status in statuses]
+    return [(each, each.keys) for each in list(store.gated.values()) if each.keys and each.status in statuses]
 
 
 def _waiting(store: Store) -> list[tuple[Entry, Keys]]:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import heapq
 import itertools
 import threading
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Protocol
 
 from dibs.brokers.memory.entry import Entry
+from dibs.brokers.memory.heap import Heap
 from dibs.brokers.schedules import ending_of
 from dibs.errors import UnknownQueue
 from dibs.ledger.life import Ending
@@ -49,6 +51,12 @@ class Store:
         self.entries: dict[str, Entry] = {}
         #: Jobs that are done or cancelled and not forgotten: apart, so that receiving never looks at them.
         self.over: dict[str, Entry] = {}
+        #: The unique and limited jobs that are not over.
+        self.gated: dict[str, Entry] = {}
+        #: By queue: the other ready jobs by priority, and all delayed jobs by due time.
+        self._ready: defaultdict[str, Heap] = defaultdict(Heap)
+        self._delayed: defaultdict[str, Heap] = defaultdict(Heap)
+        self._heap_of: dict[str, Heap] = {}
         self.queues: set[str] = set()
         self.paused: set[str] = set()
         self.consumers: set[Member] = set()
@@ -109,28 +117,57 @@ class Store:
         if queue not in self.queues:
             known = ", ".join(sorted(self.queues)) or "none"
             raise UnknownQueue(f"There is no queue {queue!r}; there are: {known}.")
-        return self.select_all({queue}, status)
-
-    def select_all(self, queues: Collection[str], status: str) -> list[Entry]:
-        """Return the jobs of these queues at that place, in line."""
         entries = list(self.entries.values())
-        found = [entry for entry in entries if entry.status == status and entry.message.queue in queues]
+        found = [entry for entry in entries if entry.status == status and entry.message.queue == queue]
         return sorted(found, key=lambda entry: entry.seq)
+
+    def next_ready(self, queues: Collection[str]) -> Entry | None:
+        """Return the next ready job of these queues that is neither unique nor limited."""
+        firsts = [first for queue in queues if (first := self._ready[queue].first())]
+        return self.entries[min(firsts)[2]] if firsts else None
+
+    def next_dues(self, queues: Collection[str]) -> list[int]:
+        """Return the earliest due time of each of these queues that has delayed jobs."""
+        return [first[0] for queue in tuple(queues) if (first := self._delayed[queue].first())]
 
     def add(self, entry: Entry) -> None:
         """Take a job in."""
         self.queues.add(entry.message.queue)
         self.entries[entry.message.id] = entry
+        self._index(entry)
+
+    def _index(self, entry: Entry) -> None:
+        message = entry.message
+        self._leave_heap(message.id)
+        if entry.keys is None or entry.is_over:
+            self.gated.pop(message.id, None)
+        else:
+            self.gated[message.id] = entry
+        if entry.status == "delayed":
+            heap, rank = self._delayed[message.queue], message.due or 0
+        elif entry.status == "ready" and entry.keys is None:
+            heap, rank = self._ready[message.queue], -message.priority
+        else:
+            return
+        self._heap_of[message.id] = heap
+        heap.add((rank, entry.seq, message.id))
+
+    def _leave_heap(self, job_id: str) -> None:
+        if heap := self._heap_of.pop(job_id, None):
+            heap.discard(job_id)
 
     def delete(self, entries: Sequence[Entry]) -> int:
         """Forget jobs at once; who waits for them is told so."""
         for entry in entries:
+            self._leave_heap(entry.message.id)
+            self.gated.pop(entry.message.id, None)
             del self.entries[entry.message.id]
             self._tell(entry.message.id, Ending(status="forgotten"))
         return len(entries)
 
     def changed(self, entry: Entry) -> None:
-        """See to a job that came to its end, if it did: it is kept for its time, and who waits for it is told."""
+        """Call this after every change to a job's status or message. If it has ended, its waiters are notified."""
+        self._index(entry)
         if not entry.is_over:
             return
         name = entry.message.headers.get(SCHEDULE)
@@ -163,14 +200,13 @@ class Store:
     def _tidy(self) -> None:
         """Let what is due be ready, and forget what was kept for long enough."""
         now = now_ms()
-        due = [
-            each
-            for each in list(self.entries.values())
-            if each.status == "delayed" and (each.message.due or 0) <= now
-        ]
-        for entry in due:
-            entry.status = "ready"
-        if due:  # whoever looked before asks when the next one is due, and these are no longer among them
+        has_due = False
+        for heap in list(self._delayed.values()):
+            while (first := heap.first()) and first[0] <= now:
+                entry = self.entries[first[2]]
+                entry.status, has_due = "ready", True
+                self._index(entry)
+        if has_due:  # whoever looked before asks when the next one is due, and these are no longer among them
             self.wake()
         while self._ends and self._ends[0][0] <= now:
             entry = heapq.heappop(self._ends)[2]
