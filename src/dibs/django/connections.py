@@ -22,7 +22,7 @@ class ConnectionScope:
     """An `around` hook. A plain task is like a WSGI request, and a coroutine task is like an ASGI request."""
 
     def __init__(self, _: CurrentJob) -> None:
-        #: The connections in a transaction of the caller of `app.drain()`, such as that of a `TestCase`.
+        #: The connections in a transaction of the caller of `app.drain()`, and those of a test, which may block them.
         self._spared: list[Any] = []
         self._borrowed: list[Any] = []
 
@@ -33,7 +33,7 @@ class ConnectionScope:
                 connection.inc_thread_sharing()
                 connections[connection.alias] = connection
         for connection in connections.all(initialized_only=True):
-            if connection.in_atomic_block:
+            if connection.in_atomic_block or connection in _test_connections.values():
                 self._spared.append(connection)
             else:
                 connection.queries_log.clear()

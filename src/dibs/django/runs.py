@@ -60,7 +60,8 @@ class TaskRun:
         update(self.result, args=given, kwargs=named)
         if self.task.func.__module__ not in sys.modules:  # its import failed after it had registered the task
             import_module(self.task.func.__module__)
-        if self.result.attempts > 1:
+        # Only the ledger knows the runs of killed workers. RabbitMQ's is too costly to read for every job.
+        if self.result.attempts > 1 or (self.task.takes_context and self._app.url.startswith("sqlite:")):
             self._add_history()
         task_started.send_robust(self._sender, task_result=self.result)
         return [TaskContext(task_result=self.result), *given] if self.task.takes_context else given, named
@@ -68,7 +69,7 @@ class TaskRun:
     def _add_history(self) -> None:
         """Add the earlier runs. Only a task that can see them pays for reading the ledger."""
         info = self._read_record() if self.task.takes_context else None
-        if info is not None and len(info.runs) >= self.result.attempts - 1:  # RabbitMQ's ledger may lag
+        if info is not None and len(info.runs) >= max(1, self.result.attempts - 1):  # RabbitMQ's ledger may lag
             workers = [run.worker or "" for run in info.runs] + [self._job.worker]
             started_at = project_time(info.runs[0].started_at) or self.result.started_at
             update(self.result, worker_ids=workers, errors=read_errors(info), started_at=started_at)

@@ -3,6 +3,7 @@
 import asyncio
 import datetime as dt
 import pickle
+import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -270,3 +271,27 @@ def test_mistakes_in_the_decorator_are_errors_at_import(configure):
         task_options(retries=1)(tasks.echo)
     with pytest.raises(InvalidTask, match="not a parameter"):
         task(task_options(tags="missing")(classes))
+
+
+def test_a_job_leaves_the_connection_of_a_test_run_alone(configure, monkeypatch):
+    configure()
+    connection = transaction.get_connection()
+    connection.ensure_connection()
+    monkeypatch.setattr("dibs.django.connections._test_connections", {"default": connection})
+    monkeypatch.setattr(type(connection), "ensure_connection", None)  # pytest-django blocks it without `db`
+
+    assert finish(tasks.echo.enqueue(1)).errors == []
+
+
+def test_the_context_counts_a_run_whose_worker_was_killed(configure, tmp_path):
+    app = configure(url=f"sqlite:///{tmp_path}/dibs.db")
+    result = tasks.attempt.enqueue()
+    code = f"""
+import os, dibs
+app = dibs.Dibs({app.url!r})
+app.task(name="billing.tasks.attempt")(lambda: os._exit(0))
+app.drain()
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+    assert finish(result).return_value == result.attempts == 2

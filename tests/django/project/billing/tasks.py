@@ -115,3 +115,8 @@ async def meet():
 async def hold():
     print("holding", flush=True)
     await asyncio.Event().wait()
+
+
+@task(takes_context=True)
+def attempt(context):
+    return context.attempt
