@@ -41,7 +41,7 @@ from dibs.errors import (
 )
 from dibs.job import Job, Prepared
 from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob
@@ -121,7 +121,6 @@ __all__ = [
     "RunInfo",
     "ScheduleInfo",
     "Schedules",
-    "Snapshot",
     "StoreGone",
     "StoreUnusable",
     "Task",
@@ -133,5 +132,6 @@ __all__ = [
     "UnknownSchedule",
     "UnknownTask",
     "UsageError",
+    "WorkerInfo",
     "current_job",
 ]

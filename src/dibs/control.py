@@ -10,7 +10,7 @@ from typing import Literal, Protocol, TypeVar, Unpack
 from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
 from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
 from dibs.errors import BadOption, BrokerBusy, LedgerUnavailable, UnknownQueue
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import DeadLetter
@@ -35,7 +35,7 @@ class Control:
     def __init__(self, app: _App) -> None:
         self._app = app
 
-    def queues(self, *names: str, workers: Collection[Snapshot] | None = None) -> list[QueueInfo]:
+    def queues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Return the queues with their counts, sorted by name.
 
         Args:
@@ -52,7 +52,7 @@ class Control:
                 workers = []
         return attended(broker.queues(wanted.union(*(worker.queues for worker in workers))), workers)
 
-    def workers(self) -> list[Snapshot]:
+    def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""
         return self._app.broker.ledger.workers()
 
@@ -127,11 +127,11 @@ class Control:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
         return self._app.broker.purge(check_text("queue", queue), state=state)
 
-    async def aqueues(self, *names: str, workers: Collection[Snapshot] | None = None) -> list[QueueInfo]:
+    async def aqueues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Call `queues` without blocking the event loop."""
         return await in_thread(self.queues, *names, workers=workers)
 
-    async def aworkers(self) -> list[Snapshot]:
+    async def aworkers(self) -> list[WorkerInfo]:
         """Call `workers` without blocking the event loop."""
         return await in_thread(self.workers)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 from dibs.brokers.contract import Broker, Consumer
 from dibs.ledger.life import JobInfo, JobSelection
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Run
 from tests.waiting import PATIENCE, receive, until
@@ -47,7 +47,7 @@ def a_run(*log: str, seconds: float = 1.0) -> Run:
     return Run(now_ms() - int(seconds * 1000), now_ms(), list(log))
 
 
-def snapshot(worker: str, *held: Delivery) -> Snapshot:
+def snapshot(worker: str, *held: Delivery) -> WorkerInfo:
     """Return what a worker would say of itself that runs these jobs."""
     now = now_ms()
     running = [
@@ -64,7 +64,7 @@ def snapshot(worker: str, *held: Delivery) -> Snapshot:
         pid=7, started=now, memory_bytes=4096, finished=3, state="ready", running=running, held=len(running)
     )
     host, _, pid = worker.partition(":")
-    return Snapshot(
+    return WorkerInfo(
         worker=worker,
         host=host,
         pid=int(pid),

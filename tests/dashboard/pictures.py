@@ -20,7 +20,7 @@ from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource, StatusBoard
 from dibs.dashboard.suggestions import Target
 from dibs.ledger.life import JobInfo, Progress, RunInfo
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.message import now_ms
 from tests.dashboard.conftest import FLAGS
@@ -173,7 +173,7 @@ class Shop(DataSource):
         *,
         since: int | None = None,
         until: int | None = None,
-    ) -> Snapshot:
+    ) -> WorkerInfo:
         """Have a worker run one job after the other in each slot; returns what it says of itself. Until: it died."""
         running = []
         for _ in range(slots):
@@ -214,7 +214,7 @@ def _as_running(runs: list[PastRun]) -> Iterator[Running]:
         )
 
 
-def _snapshot(worker: str, host: str, pid: int, slots: int, now: int, running: list[Running]) -> Snapshot:
+def _snapshot(worker: str, host: str, pid: int, slots: int, now: int, running: list[Running]) -> WorkerInfo:
     executor = ExecutorInfo(
         pid=pid + 1,
         started=now - 3_000_000,
@@ -224,7 +224,7 @@ def _snapshot(worker: str, host: str, pid: int, slots: int, now: int, running: l
         running=running,
         held=len(running),
     )
-    return Snapshot(
+    return WorkerInfo(
         worker=worker,
         host=host,
         pid=pid,

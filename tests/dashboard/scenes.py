@@ -8,7 +8,7 @@ from typing import Any
 from dibs import Dibs
 from dibs.brokers.contract import Consumer
 from dibs.ledger.life import Note, Progress
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
 
@@ -89,7 +89,7 @@ def a_run(*log: str) -> Run:
     return Run(now_ms() - 700, now_ms(), list(log))
 
 
-def snapshot(worker: str, *running: Running) -> Snapshot:
+def snapshot(worker: str, *running: Running) -> WorkerInfo:
     """Return what a worker says of itself that runs these."""
     host, _, pid = worker.partition(":")
     now = now_ms()
@@ -102,7 +102,7 @@ def snapshot(worker: str, *running: Running) -> Snapshot:
         running=list(running),
         held=len(running),
     )
-    return Snapshot(
+    return WorkerInfo(
         worker=worker,
         host=host,
         pid=int(pid),

@@ -9,7 +9,7 @@ import pytest
 
 from dibs.brokers.contract import Broker, Consumer, Queue
 from dibs.doctor.finding import Finding
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
 from dibs.version import VERSION
@@ -43,7 +43,7 @@ def find(world: World, name: str) -> Finding:
     return told[name]
 
 
-def show(consumer: Consumer, **changes: object) -> Snapshot:
+def show(consumer: Consumer, **changes: object) -> WorkerInfo:
     """Have a consumer say that it is a worker with four idle slots."""
     idle = {"version": VERSION, "tasks": ["known"], "executors": []}
     shown = msgspec.structs.replace(snapshot("host:7"), **(idle | changes))

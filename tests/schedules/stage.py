@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs import Dibs, Snapshot, current_job
+from dibs import Dibs, WorkerInfo, current_job
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.members import Member
 from tests.waiting import until
@@ -86,7 +86,7 @@ class Stage:
 
 def snapshot(queues, **fields):
     named = {"worker": new_id(), "host": "test", "pid": 1, "version": "1", "app": "test:app"}
-    return Snapshot(**named, started=now_ms(), at=now_ms(), queues=list(queues), slots=1, **fields)
+    return WorkerInfo(**named, started=now_ms(), at=now_ms(), queues=list(queues), slots=1, **fields)
 
 
 def history(app, name="note"):

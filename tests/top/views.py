@@ -6,7 +6,7 @@ from typing import Any
 
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.life import Progress
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.top.look import Failed, Look, Pace, Rates
 from dibs.top.view import View
 
@@ -30,7 +30,7 @@ def running(number: int, **fields: Any) -> Running:
     )
 
 
-def worker(name: str = "web1:4711", *jobs: Running, **fields: Any) -> Snapshot:
+def worker(name: str = "web1:4711", *jobs: Running, **fields: Any) -> WorkerInfo:
     executor = ExecutorInfo(
         pid=1,
         started=NOW - 60_000,
@@ -45,7 +45,7 @@ def worker(name: str = "web1:4711", *jobs: Running, **fields: Any) -> Snapshot:
         "started": NOW - 7_500_000, "at": NOW, "queues": ["default", "mail"], "slots": 4, "executors": [executor],
         "memory_bytes": 5_000_000,
     }  # fmt: skip
-    return Snapshot(**{**made, **fields})
+    return WorkerInfo(**{**made, **fields})
 
 
 def failure(number: int, **fields: Any) -> Failed:

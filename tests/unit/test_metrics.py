@@ -8,7 +8,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from dibs.brokers.contract import QueueInfo
-from dibs.ledger.snapshot import ExecutorInfo, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, WorkerInfo
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
@@ -135,7 +135,7 @@ def test_what_a_broker_cant_count_is_left_out() -> None:
 def test_workers_of_a_fleet_are_told_apart() -> None:
     executor = ExecutorInfo(pid=8, started=1, memory_bytes=500, finished=1, state="ready", held=30)
     shots = [
-        Snapshot(
+        WorkerInfo(
             worker=f"host:{pid}",
             host="host",
             pid=pid,

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import cast
 
 from dibs.ledger.life import Progress
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Outcome, RetryIn
 from dibs.worker.broker_client import BrokerClient
@@ -26,9 +26,9 @@ class FakeClient:
     def __init__(self) -> None:
         self.is_connected = True
         self.ended: Counter[type[Outcome]] = Counter({Done: 3, RetryIn: 1})
-        self.shown: list[Snapshot] = []
+        self.shown: list[WorkerInfo] = []
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         self.shown.append(snapshot)
 
 

@@ -29,7 +29,7 @@ import msgspec
 from dibs.errors import LedgerUnavailable
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import Note
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, Message
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
@@ -113,7 +113,7 @@ class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_paused: bool = False
 
 
-def attended(queues: Iterable[QueueInfo], workers: Collection[Snapshot]) -> list[QueueInfo]:
+def attended(queues: Iterable[QueueInfo], workers: Collection[WorkerInfo]) -> list[QueueInfo]:
     """Return them with their workers for consumers, where there are any; else with those that the broker counts.
 
     RabbitMQ counts several subscriptions of one worker, and none of one that is busy and has given up its own.
@@ -416,7 +416,7 @@ class Consumer(Protocol):
         """
         ...
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Have others see how this worker is. The owner calls it about once a second, while something changes."""
         ...
 

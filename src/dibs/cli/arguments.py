@@ -17,7 +17,7 @@ from dibs.text.escaping import trimmed, visible
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.ledger.snapshot import Snapshot
+    from dibs.ledger.snapshot import WorkerInfo
 
 #: The exit code when the user was asked and said no.
 DECLINED = 3
@@ -154,7 +154,7 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     return found
 
 
-def find_workers(app: Dibs) -> list[Snapshot] | None:
+def find_workers(app: Dibs) -> list[WorkerInfo] | None:
     """Return those that are alive; None: this broker can't tell, or not during an alarm."""
     from dibs.errors import BrokerBusy, LedgerUnavailable  # noqa: PLC0415
 

@@ -11,7 +11,7 @@ from dibs.cli.shown import age, megabytes
 from dibs.ledger.slots import busy
 
 if TYPE_CHECKING:
-    from dibs.ledger.snapshot import Snapshot
+    from dibs.ledger.snapshot import WorkerInfo
 
 _DESCRIPTION = """\
 List the running workers with their queues, slots, memory and version. "done"
@@ -58,7 +58,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _row(worker: Snapshot, now: float) -> dict[str, Any]:
+def _row(worker: WorkerInfo, now: float) -> dict[str, Any]:
     memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     return {
         "worker": worker.worker + " (stopping)" * worker.is_ending,

@@ -25,7 +25,7 @@ from dibs.functions.function import signature_of
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.slots import running
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
@@ -53,7 +53,7 @@ class StatusBoard(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     location: str
     queues: list[QueueInfo]
-    workers: list[Snapshot]
+    workers: list[WorkerInfo]
     #: Why the ledger can't be asked; None: it can.
     no_ledger: str | None = None
     #: Why nobody can tell who is at work; None: `workers` are all there are.
@@ -303,7 +303,7 @@ class DataSource:
         return board
 
 
-def _workers(control: Control) -> tuple[list[Snapshot], str | None, str | None]:
+def _workers(control: Control) -> tuple[list[WorkerInfo], str | None, str | None]:
     """Return who is at work; why the ledger can't be asked, and why the workers can't, where that is so."""
     try:
         return control.workers(), None, None

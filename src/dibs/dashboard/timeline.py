@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dibs.ledger.slots import running
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import PastRun, PastRuns
 
 #: At most so many workers, and lanes of each, are drawn.
@@ -113,7 +113,7 @@ class _Stretch(NamedTuple):
     outcome: str
 
 
-def lay_out(past: PastRuns, workers: Sequence[Snapshot], *, span: int, now: int) -> Timeline:
+def lay_out(past: PastRuns, workers: Sequence[WorkerInfo], *, span: int, now: int) -> Timeline:
     """Lay out the runs of the last `span` ms.
 
     Args:
@@ -157,7 +157,7 @@ def _stretch(runs: Sequence[PastRun]) -> Iterator[_Stretch]:
 
 
 def _place(
-    stretches: Iterable[_Stretch], workers: Sequence[Snapshot], since: int, now: int, veil: float
+    stretches: Iterable[_Stretch], workers: Sequence[WorkerInfo], since: int, now: int, veil: float
 ) -> tuple[list[Band], list[Bar], int]:
     by_worker: dict[str, list[_Stretch]] = {worker.worker: [] for worker in workers}
     for stretch in stretches:

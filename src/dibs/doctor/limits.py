@@ -8,7 +8,7 @@ from dibs.brokers.gate import GateReport
 from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.scene import Scene
 from dibs.doctor.workers import is_too_old, report_too_old
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 
 
 def check(scene: Scene) -> Iterator[Finding]:
@@ -27,7 +27,9 @@ def check(scene: Scene) -> Iterator[Finding]:
             )
 
 
-def check_gate(report: GateReport, workers: Sequence[Snapshot] | None, *, is_used: bool = False) -> Iterator[Finding]:
+def check_gate(
+    report: GateReport, workers: Sequence[WorkerInfo] | None, *, is_used: bool = False
+) -> Iterator[Finding]:
     """Yield the reasons why keys and limits may not work.
 
     Args:

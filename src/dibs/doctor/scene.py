@@ -12,7 +12,7 @@ from dibs.brokers.gate import GateReport
 from dibs.client.schedule_report import describe
 from dibs.errors import AccessRefused, BrokerError
 from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
 from dibs.schedules.info import ScheduleInfo
 from dibs.text.commands import command
@@ -53,7 +53,7 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     #: Whether the app has unique or limited tasks.
     has_gated_tasks: bool = False
     queues: list[QueueInfo] = []
-    workers: list[Snapshot] = []
+    workers: list[WorkerInfo] = []
     gate: GateReport = GateReport(limits=[])
     schedules: list[ScheduleInfo] = []
     #: How many jobs wait, by queue and task.
@@ -221,7 +221,7 @@ def waits_since(job: JobInfo) -> int:
     return max(job.enqueued or 0, job.due or 0)
 
 
-def has_idle(workers: Sequence[Snapshot], queue: str) -> bool:
+def has_idle(workers: Sequence[WorkerInfo], queue: str) -> bool:
     """Tell whether a worker of that queue has a free slot."""
     return any(
         queue in worker.queues

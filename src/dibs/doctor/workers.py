@@ -6,18 +6,18 @@ from collections.abc import Iterator, Sequence
 
 from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.scene import Scene
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 
 #: So many workers are named at the most.
 _NAMED = 3
 
 
-def is_too_old(worker: Snapshot) -> bool:
+def is_too_old(worker: WorkerInfo) -> bool:
     """Tell whether a worker's version lacks schedules, unique jobs and limits."""
     return worker.version.startswith("0.1.")
 
 
-def report_too_old(workers: Sequence[Snapshot], feature: str, why: str) -> Iterator[Finding]:
+def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str) -> Iterator[Finding]:
     """Name those of these workers that are too old for a feature in use."""
     if old := [f"{worker.worker} ({worker.version})" for worker in workers if is_too_old(worker)]:
         yield Finding(

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Protocol
 
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def workers(self) -> list[Snapshot]:
+    def workers(self) -> list[WorkerInfo]:
         """Return what each worker that is alive last said of itself, by name.
 
         Raises:

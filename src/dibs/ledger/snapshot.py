@@ -36,7 +36,7 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     held: int = 0
 
 
-class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
+class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's latest report. Times are ms since 1970."""
 
     #: `host:pid`, as in the record of a run.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.slots import busy, running
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.metrics.exposition import Family, Sample
 from dibs.model.message import now_ms
 
@@ -40,17 +40,17 @@ def of_queues(queues: Sequence[QueueInfo], ages: Mapping[str, float] | None = No
     ]
 
 
-def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[Family]:
+def of_workers(snapshots: Sequence[WorkerInfo], *, is_own: bool = False) -> list[Family]:
     """Return how workers are, by what they last said.
 
     Args:
         is_own: it is the one worker that is asked, which the scraper knows by its address: no `worker` label.
     """
 
-    def labels(snapshot: Snapshot) -> dict[str, str]:
+    def labels(snapshot: WorkerInfo) -> dict[str, str]:
         return {} if is_own else {"worker": snapshot.worker}
 
-    def gauge(name: str, text: str, value: Callable[[Snapshot], float]) -> Family:
+    def gauge(name: str, text: str, value: Callable[[WorkerInfo], float]) -> Family:
         samples = [Sample(labels(snapshot), value(snapshot)) for snapshot in snapshots]
         return Family(name, "gauge", text, samples)
 
@@ -97,7 +97,7 @@ def of_workers(snapshots: Sequence[Snapshot], *, is_own: bool = False) -> list[F
     ]
 
 
-def _longest_running(snapshot: Snapshot) -> dict[str, float]:
+def _longest_running(snapshot: WorkerInfo) -> dict[str, float]:
     now = now_ms()  # not `snapshot.at`: a worker makes no new snapshot while its job hangs
     longest = dict.fromkeys(snapshot.queues, 0.0)
     for job in running(snapshot):
@@ -105,7 +105,7 @@ def _longest_running(snapshot: Snapshot) -> dict[str, float]:
     return longest
 
 
-def _ended(snapshots: Sequence[Snapshot]) -> Family:
+def _ended(snapshots: Sequence[WorkerInfo]) -> Family:
     """Return how many jobs ended in each worker; of one that is asked itself `dibs_jobs_total` says it better."""
     return Family(
         "dibs_worker_jobs_total",

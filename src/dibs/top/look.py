@@ -10,7 +10,7 @@ from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.ledger.life import JobInfo, Page
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
 from dibs.model.raised import gist
 from dibs.top.cells import one_line
@@ -52,7 +52,7 @@ class Look(msgspec.Struct, frozen=True, kw_only=True):
 
     at: int
     queues: Sequence[QueueInfo] = ()
-    workers: Sequence[Snapshot] = ()
+    workers: Sequence[WorkerInfo] = ()
     #: The latest one first.
     failures: Sequence[Failed] = ()
     #: The search, its results, and whether more jobs may match.
@@ -97,7 +97,7 @@ class Rates(msgspec.Struct, frozen=True):
 def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> Look:
     """Query everything that is shown, including the jobs with these tags."""
     broker, page = app.broker, Page([], None)
-    workers: Sequence[Snapshot] = ()
+    workers: Sequence[WorkerInfo] = ()
     failures: Sequence[Failed] = ()
     minutes: Sequence[Minute] = ()
     has_ledger, has_workers, note = True, True, ""
@@ -193,7 +193,7 @@ def _done(first: Look, last: Look) -> dict[str, int]:
     return done
 
 
-def _pace(worker: Snapshot, before: Iterable[Snapshot]) -> Pace | None:
+def _pace(worker: WorkerInfo, before: Iterable[WorkerInfo]) -> Pace | None:
     """Return how fast a worker is, by its own clock: what it said is up to a second old when it is read."""
     mine = [then for then in before if then.worker == worker.worker and then.started == worker.started]
     if not mine:
@@ -205,5 +205,5 @@ def _pace(worker: Snapshot, before: Iterable[Snapshot]) -> Pace | None:
     return Pace(done / seconds, failed / seconds)
 
 
-def _ended(worker: Snapshot, kinds: Iterable[str]) -> int:
+def _ended(worker: WorkerInfo, kinds: Iterable[str]) -> int:
     return sum(worker.ended.get(kind, 0) for kind in kinds)

@@ -9,7 +9,7 @@ import msgspec
 from dibs.brokers.contract import QueueInfo
 from dibs.client.terms import format_tags
 from dibs.ledger.slots import busy
-from dibs.ledger.snapshot import Running, Snapshot
+from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.top import wording
 from dibs.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
 from dibs.top.look import Failed, FoundJob, Rates
@@ -84,7 +84,7 @@ def _breadth(view: View, width: int) -> int:
     return min(width, max(_NARROWEST, *needed))
 
 
-def _names(worker: Snapshot) -> str:
+def _names(worker: WorkerInfo) -> str:
     return one_line(", ".join(worker.queues))
 
 
@@ -98,7 +98,7 @@ def _queues(view: View, width: int) -> PaneContent:
     return PaneContent("QUEUES", room, heads, made, len(found), "no queues")
 
 
-def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int) -> Row:
+def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: int) -> Row:
     name = one_line(info.name)
     done = rates.queues.get(info.name)
     shown = left(name, room - 7) + " paused" if info.is_paused else left(name, room)
@@ -116,7 +116,7 @@ def _queue(info: QueueInfo, workers: Sequence[Snapshot], rates: Rates, room: int
     return Row(info.name, line, f"queue {name}{_why(info, workers)}", operation)
 
 
-def _why(info: QueueInfo, workers: Sequence[Snapshot]) -> str:
+def _why(info: QueueInfo, workers: Sequence[WorkerInfo]) -> str:
     """Return why jobs wait in a queue, where that can be told."""
     if info.is_paused:
         return " · paused: no job starts until it is resumed"
@@ -152,7 +152,7 @@ def _workers(view: View, width: int) -> PaneContent:
     )
 
 
-def _worker(worker: Snapshot, view: View, room: int, slots: int) -> Row:
+def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
     pace = view.rates.workers.get(worker.worker)
     memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
     taken = busy(worker)
@@ -178,7 +178,7 @@ def _filled(spans: Iterable[Span], room: int) -> StyledLine:
     return (*line, (" " * (room - sum(width_of(text) for text, _ in line)), ""))
 
 
-def _running(job: Running, worker: Snapshot, now: int, width: int) -> Row:
+def _running(job: Running, worker: WorkerInfo, now: int, width: int) -> Row:
     task = one_line(job.task or "plain message")
     where = one_line(job.queue)
     attempt = f"attempt {job.attempt}" if job.attempt > 1 else ""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
 from dibs.ledger.life import Note
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import DeathHandler, with_follow_ups
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
@@ -195,7 +195,7 @@ class BrokerClient:
         except BrokerError as error:
             self._complain("progress and logs of running jobs could not be stored: %s", error)
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Publish this worker's status, if the broker is available."""
         if self._consumer is None or self.pause.is_on:
             return

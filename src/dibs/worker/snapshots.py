@@ -6,7 +6,7 @@ import math
 import os
 import socket
 
-from dibs.ledger.snapshot import ExecutorInfo, Running, Snapshot
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 from dibs.version import VERSION
@@ -40,7 +40,7 @@ class SnapshotPublisher:
         #: When the next one is due; None: nothing has changed since the last one, as far as was looked.
         self._due: float | None = -math.inf
         #: The last one.
-        self.last: Snapshot | None = None
+        self.last: WorkerInfo | None = None
         #: Something has changed since the last one.
         self.is_stale = True
 
@@ -63,8 +63,8 @@ class SnapshotPublisher:
             self.last = self._snapshot(is_ending=is_ending)
             self._client.show(self.last)
 
-    def _snapshot(self, *, is_ending: bool) -> Snapshot:
-        return Snapshot(
+    def _snapshot(self, *, is_ending: bool) -> WorkerInfo:
+        return WorkerInfo(
             worker=f"{self._host}:{os.getpid()}",
             host=self._host,
             pid=os.getpid(),

@@ -15,7 +15,7 @@ from dibs.brokers.memory.schedules import MemoryScheduler
 from dibs.brokers.memory.store import Store
 from dibs.errors import DibsError, ReceiptLost
 from dibs.ledger.life import Note
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Outcome
 from dibs.schedules.members import Member
@@ -26,7 +26,7 @@ class MemoryConsumer:
 
     def __init__(self, store: Store, queues: Sequence[str]) -> None:
         self.queues = frozenset(queues)
-        self.snapshot: Snapshot | None = None
+        self.snapshot: WorkerInfo | None = None
         self._store = store
         self._held: dict[int, Entry] = {}
         self._turns = Turns()
@@ -127,7 +127,7 @@ class MemoryConsumer:
                 if entry := self._held.get(delivery.receipt):
                     entry.note(note)
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Have others see how this worker is."""
         self.snapshot = snapshot
 

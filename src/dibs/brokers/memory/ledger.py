@@ -11,7 +11,7 @@ import msgspec
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, read_cursor
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.selection import match_all, visible_tags
 
@@ -92,7 +92,7 @@ class MemoryLedger:
         future.set_result(Ending(status="forgotten") if entry is None and is_ours else ending)
         return future
 
-    def workers(self) -> list[Snapshot]:
+    def workers(self) -> list[WorkerInfo]:
         """Return what each worker last said of itself, by name."""
         with self._store.open() as store:
             said = [consumer.snapshot for consumer in store.consumers if consumer.snapshot is not None]

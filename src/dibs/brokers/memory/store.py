@@ -16,7 +16,7 @@ from dibs.brokers.memory.heap import Heap
 from dibs.brokers.schedules import ending_of
 from dibs.errors import UnknownQueue
 from dibs.ledger.life import Ending
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
 from dibs.model.headers import SCHEDULE
@@ -36,7 +36,7 @@ class Member(Protocol):
 
     queues: frozenset[str]
     #: What it last said of itself.
-    snapshot: Snapshot | None
+    snapshot: WorkerInfo | None
 
     def wake(self) -> None:
         """Have it look again."""

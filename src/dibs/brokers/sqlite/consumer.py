@@ -24,7 +24,7 @@ from dibs.brokers.sqlite.wake import SLOTS, Board, queue_mask
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
 from dibs.ledger import forgetting, tags
 from dibs.ledger.life import Note
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -220,7 +220,7 @@ class SqliteConsumer:
             with self._store.write(self._connection, size=len(mine) * 512):
                 claims.note(self._connection, mine, worker=self._membership.name)
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Have others see how this worker is: in a file beside the database."""
         self._check_owner()
         path = snapshot_path(self._store.directory, self._membership.id)

@@ -16,7 +16,7 @@ from dibs.brokers.sqlite.opened import Opened
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.ready import ready_times
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 
@@ -26,7 +26,7 @@ SELECT dibs_jobs.id, host || ':' || pid FROM dibs_jobs JOIN dibs_workers ON dibs
 WHERE dibs_jobs.id IN (SELECT value FROM json_each(?)) AND +state = 2
 """
 
-_SNAPSHOT = msgspec.json.Decoder(Snapshot)
+_SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 
 
 class SqliteLedger:
@@ -100,7 +100,7 @@ class SqliteLedger:
         """
         return self._open().waiting(self._prefix).watch(id, is_ours=is_ours)
 
-    def workers(self) -> list[Snapshot]:
+    def workers(self) -> list[WorkerInfo]:
         """Return what each worker that is alive last said of itself. See `Ledger.workers`."""
         directory = self._open().store.directory
         with self._open().snapshot() as connection:
@@ -150,7 +150,7 @@ def _with_workers(connection: sqlite3.Connection, jobs: Sequence[JobInfo]) -> li
     ]
 
 
-def _read(path: Path) -> Snapshot | None:
+def _read(path: Path) -> WorkerInfo | None:
     """Return the snapshot in a file; None: there is none, or one of another version."""
     try:
         return _SNAPSHOT.decode(path.read_bytes())

@@ -37,7 +37,7 @@ from dibs.errors import (
     LedgerUnavailable,
     UnknownQueue,
 )
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import new_id, now_ms
 from dibs.model.url import Address
@@ -57,7 +57,7 @@ class RabbitSource:
         address: Address,
         names: Names,
         count: Callable[[Collection[str]], list[QueueInfo]],
-        workers: Callable[[], list[Snapshot]],
+        workers: Callable[[], list[WorkerInfo]],
         record: Callable[[entries.Entry], None],
         *,
         gate: RabbitGate,

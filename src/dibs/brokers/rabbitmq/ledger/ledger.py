@@ -22,7 +22,7 @@ from dibs.errors import BrokerBusy
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.ready import ready_times
-from dibs.ledger.snapshot import Running, Snapshot
+from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
 from dibs.model.url import Address
@@ -208,7 +208,7 @@ class RabbitLedger:
             self._asked.append(_Question(id, future, is_ours))
         return future
 
-    def workers(self) -> list[Snapshot]:
+    def workers(self) -> list[WorkerInfo]:
         """Return what each worker last said of itself. See `Ledger.workers`."""
         return self._replies().call_roll(self._timeout)()
 
@@ -365,7 +365,7 @@ def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, a
     return tables.jobs(connection, selection, limit=limit, after=after, budget=_BUDGET, has_tasks=True)
 
 
-def _running(ask: Callable[[], list[Snapshot]]) -> tuple[dict[str, tuple[Running, Snapshot]], str | None]:
+def _running(ask: Callable[[], list[WorkerInfo]]) -> tuple[dict[str, tuple[Running, WorkerInfo]], str | None]:
     """Return what runs, by the job's id; where the workers can't be asked just now nothing, and why."""
     try:
         workers = ask()
@@ -380,7 +380,7 @@ def _running(ask: Callable[[], list[Snapshot]]) -> tuple[dict[str, tuple[Running
     return found, None
 
 
-def _as_running(job: JobInfo, running: Running, worker: Snapshot) -> JobInfo:
+def _as_running(job: JobInfo, running: Running, worker: WorkerInfo) -> JobInfo:
     """Return a job that waits as one that a worker says it runs."""
     if job.status not in _WAITING:
         return job  # it is over meanwhile

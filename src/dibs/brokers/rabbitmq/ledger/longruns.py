@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
 from dibs.brokers.rabbitmq.ledger.entries import Began
-from dibs.ledger.snapshot import Running, Snapshot
+from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.model.message import Delivery, Message, now_ms
 
 #: Seconds after which a run is recorded.
@@ -28,7 +28,7 @@ class LongRuns:
         self._told: set[tuple[str, int, int]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
-    def see(self, snapshot: Snapshot) -> None:
+    def see(self, snapshot: WorkerInfo) -> None:
         """Update the running jobs from a snapshot."""
         self._running = [running for executor in snapshot.executors for running in executor.running]
         if self._running and self._timer is None:

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 
 #: Seconds between attempts to consume the shared queue while its node is down.
 _PAUSE = 0.5
@@ -35,12 +35,12 @@ class Presence:
         self._streams = streams
         self._names = streams.names
         self._notify = notify
-        self._snapshot: Snapshot | None = None
+        self._snapshot: WorkerInfo | None = None
         self._connection: Connection | None = None
         #: Keeps the worker counted while the connection lasts.
         self._counting: asyncio.Task[None] | None = None
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Answer with this snapshot from now on. Thread-safe."""
         self._snapshot = snapshot
 

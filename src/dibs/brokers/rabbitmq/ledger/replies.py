@@ -32,7 +32,7 @@ from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
 from dibs.ledger.life import Ending
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 from dibs.model.url import Address
 
@@ -47,7 +47,7 @@ _CALL_TIMEOUT = 5.0
 #: For how many heartbeats a connection may have been lost before that was noticed, and one for clocks that differ.
 _SILENT_BEATS = 4
 
-_SNAPSHOT = msgspec.json.Decoder(Snapshot)
+_SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 
 
 class _Call:
@@ -55,7 +55,7 @@ class _Call:
 
     def __init__(self) -> None:
         #: By their names, which containers on one machine may share, and when they were started.
-        self.said: dict[tuple[str, int], Snapshot] = {}
+        self.said: dict[tuple[str, int], WorkerInfo] = {}
         #: How many have answered.
         self.heard = 0
         #: No worker can hear it.
@@ -116,7 +116,7 @@ class Replies:
         """Resolve a future with the outcome of a job that had not ended before this ledger offset."""
         self._link.post(self._watch, id, future, None, offset)
 
-    def call_roll(self, timeout: float) -> Callable[[], list[Snapshot]]:
+    def call_roll(self, timeout: float) -> Callable[[], list[WorkerInfo]]:
         """Ask all workers for their snapshots. Return a function that waits for the answers.
 
         It raises BrokerBusy during an alarm, and a BrokerError if the request fails.
@@ -275,7 +275,7 @@ class Replies:
         )
         self._is_blocked.set()
 
-    async def _call_roll_unless_blocked(self, connection: Connection) -> list[Snapshot]:
+    async def _call_roll_unless_blocked(self, connection: Connection) -> list[WorkerInfo]:
         """Call the roll. During an alarm the server takes neither the question nor the answers."""
         if self._is_blocked.is_set():
             raise self._alarm
@@ -290,7 +290,7 @@ class Replies:
             asking.cancel()
             blocked.cancel()
 
-    async def _call_roll(self, connection: Connection) -> list[Snapshot]:
+    async def _call_roll(self, connection: Connection) -> list[WorkerInfo]:
         await self._is_set_up.wait()
         if self._channel is None or not self._channel.is_open:
             raise self._why_not

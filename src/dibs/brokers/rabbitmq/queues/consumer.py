@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.queues.wire import Death
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.life import Note
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from dibs.schedules.members import Member
@@ -167,7 +167,7 @@ class RabbitConsumer:
             now = now_ms()
             self._receiver.write([_noted(delivery.message, note, self._worker, now) for delivery, note in notes])
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Publish the worker's state. See `Consumer.show`."""
         self._receiver.show(snapshot)
 

@@ -35,7 +35,7 @@ from dibs.brokers.rabbitmq.queues.settlement import Settlement
 from dibs.brokers.rabbitmq.queues.subscription import Subscription, serve_apart
 from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message
 from dibs.model.url import Address
@@ -130,7 +130,7 @@ class Receiver:
         if released:  # the worker must report its new room: the subscriptions may have ended
             self.mailbox.wake()
 
-    def show(self, snapshot: Snapshot) -> None:
+    def show(self, snapshot: WorkerInfo) -> None:
         """Use this snapshot to answer roll calls and to record long runs."""
         if self.roll is not None:
             self.roll.show(snapshot)

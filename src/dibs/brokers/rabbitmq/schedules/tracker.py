@@ -26,7 +26,7 @@ from dibs.brokers.rabbitmq.queues.topology import GATE, Topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
 from dibs.brokers.rabbitmq.schedules.state import Event, LedgerRead, Staged, Unfinished
 from dibs.errors import BrokerError
-from dibs.ledger.snapshot import Snapshot
+from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 from dibs.process.threads import Pool
@@ -213,7 +213,7 @@ class Tracker:
             return set()
         return set() if answer is None else {queue for queue in queues if not answer.counts.get(queue)}
 
-    async def _ask_workers(self, streams: Streams) -> list[Snapshot] | None:
+    async def _ask_workers(self, streams: Streams) -> list[WorkerInfo] | None:
         """Return the workers' reports, or None if one is missing: a frozen worker still holds its jobs."""
         self._replies = self._replies or Replies(self._address, streams, lambda _: None)
         try:
