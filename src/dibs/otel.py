@@ -11,8 +11,8 @@ W3C `traceparent` and `tracestate`, on every broker, so traces continue in progr
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
+from contextlib import ExitStack
 
 import msgspec
 
@@ -26,7 +26,7 @@ from dibs.outcome import Retry
 from dibs.text.extras import install_command
 
 try:
-    from opentelemetry import trace
+    from opentelemetry import context, trace
     from opentelemetry.trace import Link, Span, SpanContext, SpanKind, Status, StatusCode, Tracer, TracerProvider
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 except ModuleNotFoundError as missing:
@@ -78,8 +78,7 @@ class Tracing:
             for span in spans:
                 span.end()
 
-    @contextmanager
-    def process(self, job: CurrentJob) -> Iterator[None]:
+    def process(self, job: CurrentJob) -> ExitStack:
         """Wrap a run in a span, to which the next attempt will link."""
         message = message_of(job)
         headers = {name: value for name, value in message.headers.items() if isinstance(value, str)}
@@ -93,15 +92,18 @@ class Tracing:
             links=_former(origin),
         )
         _mark(message, origin, span)
-        with trace.use_span(span, end_on_exit=True, record_exception=False, set_status_on_exception=False):
-            try:
-                yield
-            except Retry as asked:  # a request, not an error
-                span.add_event("retry", {} if message.is_private else {"dibs.reason": str(asked)})
-                raise
-            except BaseException as error:
+
+        def record(_kind: object, error: BaseException | None, _traceback: object) -> None:
+            if isinstance(error, Retry):  # a request, not an error
+                span.add_event("retry", {} if message.is_private else {"dibs.reason": str(error)})
+            elif error is not None:
                 _fail(span, error, is_private=message.is_private)
-                raise
+
+        stack = ExitStack()  # `contextmanager`, and so `trace.use_span`, fails on a frozen exception
+        stack.callback(span.end)
+        stack.callback(context.detach, context.attach(trace.set_span_in_context(span)))
+        stack.push(record)
+        return stack
 
     def _attributes(self, message: Message, operation: str) -> dict[str, str | int]:
         if self._broker[0] != self._app.url:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -122,6 +123,24 @@ def test_a_failure_is_recorded(traced: Traced) -> None:
     assert (span.status.status_code, span.status.description) == (StatusCode.ERROR, "ValueError: boom")
     assert (span.attributes or {})["error.type"] == "ValueError"
     assert [event.name for event in span.events] == ["exception"]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_frozen_exception_keeps_its_class(traced: Traced, is_async: bool) -> None:
+    @dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    def decline() -> None:
+        raise Declined
+
+    async def adecline() -> None:
+        raise Declined
+
+    traced.app.task(name="charge", bury_on=Declined)(adecline if is_async else decline).enqueue()
+
+    assert [getattr(each, "reason", "retry") for each in traced.app.drain()] == ["buried"]
+    assert [span.status.status_code for span in traced.spans("process")] == [StatusCode.ERROR]
 
 
 def test_of_a_private_job_nothing_but_the_kind_of_error_is_recorded(traced: Traced) -> None:
