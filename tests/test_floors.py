@@ -238,3 +238,12 @@ def test_nothing_else_comes_from_outside() -> None:
 
 def test_the_name_of_a_file_says_what_is_inside() -> None:
     assert [path for path in FILES if path.stem in NAMELESS] == []
+
+
+def test_the_architecture_page_names_every_package_and_only_existing_files() -> None:
+    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", (SOURCE.parent / "docs/architecture.md").read_text()))
+    roots = [SOURCE / "dibs", SOURCE / "dibs/brokers/rabbitmq", SOURCE / "dibs/brokers/sqlite"]
+    packages = {f"{path.parent.name}/" for root in roots for path in root.glob("*/__init__.py")}
+
+    assert packages - named == set()
+    assert [name for name in named if not any((root / name).exists() for root in [SOURCE.parent, *roots])] == []
