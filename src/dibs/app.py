@@ -20,11 +20,11 @@ from dibs.client.schedules import Schedules
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
 from dibs.current import IMPORT_WARNING, CurrentJob
-from dibs.embedded.origins import Origins
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, Send
 from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
+from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, messages_of
 from dibs.ledger.life import Page
 from dibs.limit import Limit, Unique

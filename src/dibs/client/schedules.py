@@ -9,8 +9,8 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from dibs.embedded.origins import Origins
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge
+from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
 from dibs.model import codec
 from dibs.model.message import Message, new_id, now_ms

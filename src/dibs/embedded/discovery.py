@@ -10,9 +10,9 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import ModuleType
 
-from dibs.embedded.origins import Origins, import_chain
 from dibs.errors import AppNotFound, UsageError
 from dibs.functions.module import MAIN, find_module, name_program
+from dibs.functions.origins import Origins, import_chain
 
 #: Set for an embedded worker and all its descendants. The value is the host's script, if it has one.
 _HOST_VARIABLE = "_DIBS_HOST"

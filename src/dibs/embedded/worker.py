@@ -11,9 +11,9 @@ import msgspec
 
 from dibs.embedded.discovery import import_options, may_start_worker
 from dibs.embedded.monitor import Monitor
-from dibs.embedded.origins import Origins
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
+from dibs.functions.origins import Origins
 
 
 class EmbeddedWorker:
