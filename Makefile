@@ -29,7 +29,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
 
-demo: $(VENV)/.installed ## See dibs at work: three workers, one of them killed (sets up .venv first)
+demo: $(VENV)/.installed ## Run jobs on three workers and kill one (sets up .venv first)
 	$(BIN)/dibs demo
 
 quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or browser: two minutes
@@ -38,7 +38,7 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) $(ARGS)
 
-test-compat: system $(VENV)/.installed-dev ## Run this version beside the released one
+test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with the released version
 	@tools/releases dibs
 	$(PYTEST) -n 2 tests/compat $(ARGS)
 
@@ -76,14 +76,14 @@ docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning 
 reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
 	$(BIN)/python -m tools.reference
 
-bench: system $(VENV)/.installed ## Measure dibs and its peers side by side; takes over an hour, then writes the benchmarks page
+bench: system $(VENV)/.installed ## Benchmark dibs and other queues, and write the benchmarks page (over an hour)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
 
 format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix
 
-system: ## Install what the tests need from the system: RabbitMQ, Go, amqp-tools, Chromium, tmux, strace
+system: ## Install system packages for the tests, such as RabbitMQ, Go and Chromium
 	@tools/setup system
 
 clean: ## Remove .venv and everything that was built

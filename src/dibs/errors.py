@@ -211,6 +211,6 @@ class ReceiptLost(BrokerError):
 
     def __init__(self, deliveries: Sequence[Delivery]) -> None:
         ids = ", ".join(delivery.message.id for delivery in deliveries)
-        super().__init__(f"No longer held by this consumer: {ids}. Their outcome was refused, nothing was changed.")
+        super().__init__(f"This consumer no longer holds these jobs: {ids}. Their outcomes were not stored.")
         #: The deliveries whose outcome was refused.
         self.deliveries = tuple(deliveries)

@@ -148,8 +148,8 @@ def _dump(model: Any) -> Any:
         if again.model_dump() == model.model_dump():
             return data
     raise TypeError(
-        f"a {type(model).__qualname__} comes back from its JSON as another value, as with a secret, or an alias that "
-        "is only written"
+        f"a {type(model).__qualname__} comes back from its JSON as another value, for example because of a secret "
+        "field or a serialization-only alias"
     )
 
 

@@ -119,7 +119,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             return None
         due = _moment("at", self.at, now) if self.at is not None else _moment("delay", self.delay, now)
         if due is not None and now and due > now + LONGEST_DELAY * 1000:
-            raise BadOption(f"The job is due {(due - now) / 86_400_000:.0f} days from now; at most 400 are possible.")
+            raise BadOption(f"The job is due {(due - now) / 86_400_000:.0f} days from now; the limit is 400 days.")
         return due
 
     def deadline(self, now: int) -> int | None:

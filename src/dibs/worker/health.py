@@ -79,7 +79,7 @@ class Health:
             Family(
                 "dibs_worker_ready",
                 "gauge",
-                "1 while it is connected and takes jobs.",
+                "1 while the worker is connected and takes jobs.",
                 [Sample({}, int(is_ready))],
             )
         ]

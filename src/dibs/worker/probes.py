@@ -49,7 +49,7 @@ def serving(address: str, health: Health) -> Iterator[None]:
     thread = threading.Thread(target=server.serve, name="dibs-metrics", daemon=True)
     thread.start()
     shown = f"[{host}]" if ":" in host else host
-    log.info("metrics are served url=%s", f"http://{shown}:{server.server_address[1]}/metrics")
+    log.info("serving metrics url=%s", f"http://{shown}:{server.server_address[1]}/metrics")
     try:
         yield
     finally:
@@ -139,9 +139,9 @@ class _Handler(BaseHTTPRequestHandler):
             case "/metrics":
                 self._answer(200, health.page(), CONTENT_TYPE)
             case "/healthz":
-                self._tell(is_so=health.is_well, yes="ok", no="the supervisor's loop does not turn")
+                self._tell(is_so=health.is_well, yes="ok", no="the supervisor is not responding")
             case "/readyz":
-                self._tell(is_so=health.is_ready, yes="ready", no="not connected, or ending")
+                self._tell(is_so=health.is_ready, yes="ready", no="not connected, or shutting down")
             case _:
                 self._answer(404, "Not found. The paths are /metrics, /healthz and /readyz.\n")
 

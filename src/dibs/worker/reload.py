@@ -27,7 +27,7 @@ def run_reloading(options: WorkerOptions) -> None:
         try:
             supervisor.run()
         except (AppNotFound, BadURL, UnknownQueue) as error:  # all that a change of the code can mend
-            log.error("the app can't be used; waiting for a change\n%s", error)
+            log.error("the app can't be loaded; waiting for a change\n%s", error)
             if supervisor.is_to_restart:
                 watch.wait()
         if not supervisor.is_to_restart:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
 #: Logged of a run that may never end.
-_AWAITS = "a job waits for another without a timeout; if all slots do, nothing goes on task=%s queue=%s awaited=%s"
+_AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
 
 class ExecutorWatch:
