@@ -15,7 +15,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, Question, Signal, Topic, to_reports
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.errors import BrokerBusy
+from dibs.errors import BrokerBusy, BrokerError
 from dibs.model.message import new_id
 from dibs.model.url import Address
 
@@ -72,6 +72,8 @@ class Asker:
         """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
         while question.id in self._pending:
             depth = await self._probe.depth(connection, self._names.gate_reports)
+            if depth is None:  # there is no gate, so nothing waits
+                self._on_signal(Answer(question.id))
             if depth is None or not depth[1]:
                 return
             if not question.inbox:
@@ -84,7 +86,7 @@ class Asker:
             self._inbox = asyncio.create_task(open_inbox(connection, self._names, self._on_signal))
         try:
             return await self._inbox
-        except exceptions.AMQPError:
+        except (exceptions.AMQPError, BrokerError):
             self._inbox = None
             raise
 

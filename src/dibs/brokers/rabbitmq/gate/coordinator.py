@@ -26,13 +26,15 @@ from dibs.brokers.rabbitmq.gate.owner import RESIGN_AFTER, Owner, Step
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Gone
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.queues.stamp import address_to_gate
-from dibs.errors import BrokerUnavailable, DibsError
+from dibs.brokers.rabbitmq.queues.topology import GATE
+from dibs.errors import BrokerError, BrokerUnavailable, DibsError
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds between a reconnect and the candidacy, in which the workers report the jobs that still run.
-_GRACE = 2.0
+#: It is longer than the pause between their attempts to connect.
+_GRACE = 4.0
 #: Seconds that a closing owner waits for its last acknowledgements. Its successor repeats any that are missing.
 _CLOSE_TIMEOUT = 2.0
 #: The server closes a silent connection after three heartbeats.
@@ -67,6 +69,9 @@ class Coordinator:
             await asyncio.sleep(_GRACE)
             await self._context.declare(connection)
         self._has_connected = True
+        if GATE not in self._context.control.features:  # the control stream is newer than the gate
+            with contextlib.suppress(TimeoutError, BrokerError):  # jobs must run while that stream is down
+                await asyncio.wait_for(self._context.topology().announce_gate(connection), TICK)
         with contextlib.closing(Backlog()) as backlog:
             self._term = _Term(self._context, connection, backlog)
             try:

@@ -9,13 +9,15 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
+from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Order, Signal, decode
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.errors import AccessRefused, BrokerError
 from dibs.model.message import new_id
 
 _PART_BYTES = 64 * 1024
@@ -49,9 +51,21 @@ async def open_inbox(connection: Connection, names: Names, on_signal: Callable[[
 
     channel = await Channel.open(connection)
     raw = channel.raw
-    await channel.call(raw.queue_declare, queue=name, exclusive=True, arguments=CLASSIC)
-    await channel.call(raw.queue_bind, queue=name, exchange=names.gate, routing_key=name)
-    raw.add_on_cancel_callback(lambda _: connection.abort())
-    await channel.call(raw.basic_consume, queue=name, on_message_callback=on_part, auto_ack=True)
+    try:
+        await channel.call(raw.queue_declare, queue=name, exclusive=True, arguments=CLASSIC)
+        await channel.call(raw.queue_bind, queue=name, exchange=names.gate, routing_key=name)
+        raw.add_on_cancel_callback(lambda _: connection.abort())
+        await channel.call(raw.basic_consume, queue=name, on_message_callback=on_part, auto_ack=True)
+    except exceptions.ChannelClosedByBroker as error:
+        if error.reply_code == errors.ACCESS_REFUSED:
+            raise AccessRefused(
+                f"Unique and limited jobs need permission to configure {names.gate}.inbox.*, and to read and write "
+                f"{names.gate}*. Grant it to this user."
+            ) from error
+        if error.reply_code == errors.NOT_FOUND:
+            raise BrokerError(
+                f"Unique and limited jobs need the exchange {names.gate!r}. Run a worker once without declare=False."
+            ) from error
+        raise
     channel.watch(lambda _: connection.abort() if connection.is_open else None)
     return name

@@ -145,7 +145,7 @@ class RabbitGate:
     def stand_by(self) -> Coordinator | None:
         """Become the owner whenever no worker is, until the result is closed. Return None if there is no gate."""
         self._read_control()
-        if not self._is_in_use():
+        if not self._is_in_use() and self._depth() is None:  # the control stream may have been deleted
             return None
         from dibs.brokers.rabbitmq.gate.coordinator import Coordinator  # noqa: PLC0415 -- most apps never need it
 

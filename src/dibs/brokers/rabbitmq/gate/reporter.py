@@ -46,7 +46,7 @@ class Reporter:
         #: Seconds that the last confirm took.
         self.latency = 0.0
         self._publisher: Publisher[tuple[Report, float]] | None = None
-        self._is_changed = self._is_rejected = False
+        self._is_changed = self._is_rejected = self._is_blocked = False
         self._answered = asyncio.Event()
 
     @property
@@ -56,6 +56,8 @@ class Reporter:
 
     async def serve(self, connection: Connection) -> None:
         """Open an inbox, and report until the connection is lost."""
+        self._block(is_blocked=False)
+        connection.watch_alarms(lambda _: self._block(is_blocked=True), lambda: self._block(is_blocked=False))
         await self._context.declare(connection)
         self.holdings.reconnect(await open_inbox(connection, self._context.names, self._on_signal))
         self._recipient.on_connection(is_open=True)
@@ -90,6 +92,8 @@ class Reporter:
 
     async def leave(self, connection: Connection) -> None:
         """Send the last report. A job that it still holds counts as lost with its worker."""
+        if self._is_blocked and not self.holdings.ended:
+            return  # nothing is worth waiting for the end of the alarm
         await self.flush()
         self._publisher = None
         await publish_confirmed(connection, [to_reports(Gone(self.holdings.inbox), self._context.names)])
@@ -104,6 +108,9 @@ class Reporter:
             self._is_rejected |= any(time.monotonic() - sent > _CONFIRM_TIMEOUT for _, sent in publisher.pending())
             self.report_soon()
         await publisher.channel.close()  # RabbitMQ 3.10 keeps asking a dead leader on the same channel
+
+    def _block(self, *, is_blocked: bool) -> None:
+        self._is_blocked = is_blocked
 
     def _report_changes(self) -> None:
         if self._is_changed and self._publisher is not None and self._publisher.pending_count < _IN_FLIGHT:

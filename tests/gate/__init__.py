@@ -1,0 +1,1 @@
+"""The protocol of unique jobs and limits on RabbitMQ."""

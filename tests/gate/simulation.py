@@ -1,0 +1,178 @@
+"""The real owner and workers' holdings around a simulated server, so that a test decides what happens when."""
+
+import itertools
+from collections import deque
+
+from dibs.brokers.rabbitmq.gate import backlog
+from dibs.brokers.rabbitmq.gate.holdings import Holdings
+from dibs.brokers.rabbitmq.gate.owner import Owner
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
+from dibs.brokers.rabbitmq.ledger.control import ControlState
+from dibs.brokers.rabbitmq.ledger.entries import Merged
+from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.model.keys import Keys, with_keys
+from dibs.model.message import Message
+
+LIMITED, UNIQUE, SKIPPING = Keys(limit="api"), Keys(unique="aa"), Keys(unique="bb", skips=True)
+MAX_SILENCE = 60
+
+
+class Queue:
+    def __init__(self):
+        self.ready, self.held = deque(), {}
+        self._tags = itertools.count()
+
+    def __len__(self):
+        return len(self.ready) + len(self.held)
+
+    def deliver(self):
+        message = self.held[tag := next(self._tags)] = self.ready.popleft()
+        return message, (self, tag)
+
+    def requeue(self):
+        self.ready.extendleft(reversed(self.held.values()))
+        self.held.clear()
+
+
+class Worker:
+    def __init__(self, server, slots, takes):
+        self.server, self.slots, self.takes = server, slots, takes
+        self.holdings = Holdings()
+        #: Assignments by token.
+        self.jobs = {}
+        self.is_frozen = False
+        self.orders = []
+        self.connect()
+
+    @property
+    def ids(self):
+        return [job.message.id for job in self.jobs.values()]
+
+    def connect(self):
+        self.inbox = deque()
+        self.holdings.reconnect(f"inbox{next(self.server.numbers)}")
+        self.server.workers[self.holdings.inbox] = self
+        self.report()
+
+    def disconnect(self):
+        del self.server.workers[self.holdings.inbox]
+
+    def report(self):
+        report = self.holdings.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes))
+        self.server.reports.ready.append(report)
+        self.holdings.confirm(report)
+
+    def read(self):
+        while self.inbox and not self.is_frozen:
+            self.orders.append(order := self.inbox.popleft())
+            for job in self.holdings.accept(order) or ():
+                if len(self.jobs) < self.slots:
+                    self.jobs[job.token] = job
+                    self.server.starts.append(job.message.id)
+                else:
+                    self.holdings.decline(job.token)
+            self.report()
+
+    def finish(self):
+        while self.jobs:
+            token, job = self.jobs.popitem()
+            self.holdings.end(token)
+            self.server.done.append(job.message.id)
+        self.report()
+
+
+class Server:
+    def __init__(self):
+        self.jobs, self.reports = Queue(), Queue()
+        self.workers = {}
+        self.control = ControlState(None, bool)
+        self.ledger, self.answers, self.starts, self.done = [], [], [], []
+        self.numbers = itertools.count(1)
+        self.now = 1_000_000
+        self.backlog = backlog.Backlog()
+        self.replace_owner()
+
+    @property
+    def merges(self):
+        return {entry.id: entry.into for entry in self.ledger if isinstance(entry, Merged)}
+
+    def close(self):
+        self.backlog.close()
+
+    def worker(self, slots=1, takes=None):
+        return Worker(self, slots, takes)
+
+    def enqueue(self, job_id, keys=LIMITED, body=b"", **fields):
+        message = with_keys(Message(body=body, queue="q", id=job_id, **fields), keys)
+        place = self._place()
+        self.jobs.ready.append((message, Stamp(f"t{place}", "q", place, is_call=True)))
+
+    def cancel(self, job_id):
+        self.jobs.ready.append(CancelNotice([job_id], self._place()))
+
+    def ask(self, topic):
+        self.reports.ready.append(Question("asker", "", topic))
+        self.run()
+        return self.answers.pop()
+
+    def replace_owner(self):
+        self.jobs.requeue()
+        self.reports.requeue()
+        self.backlog.close()
+        self.backlog = backlog.Backlog()
+        self.owner = Owner(self.backlog, self.control, worker="owner", max_silence=MAX_SILENCE)
+
+    def step(self, crash_after=None):
+        """Deliver all messages and carry out one step, or only its first effects. Return whether it did anything."""
+        owner = self.owner
+        while self.reports.ready:
+            owner.on_report(*self.reports.deliver())
+        while self.jobs.ready and owner.reads_jobs and len(self.jobs.held) < backlog.MAX_JOBS:
+            message, receipt = self.jobs.deliver()
+            owner.on_job(*message, receipt) if isinstance(message, tuple) else owner.on_notice(message, receipt)
+        step = owner.step(self.now, is_full=len(self.jobs.held) >= backlog.MAX_JOBS)
+        phases = [
+            (lambda record: self.ledger.append(record[0]), step.records),
+            (self.jobs.ready.append, step.copies),
+            (lambda receipt: receipt[0].held.pop(receipt[1]), step.acknowledged),
+            (lambda addressed: self._send(*addressed), step.to_inboxes),
+            (self.reports.ready.append, step.to_reports),
+            (self.jobs.ready.append, step.to_jobs),
+        ]
+        effects = [(apply, item) for apply, items in phases for item in items]
+        for apply, item in effects[:crash_after]:
+            apply(item)
+        if crash_after is not None:
+            self.replace_owner()
+        return bool(effects) or step.next_at == self.now
+
+    def run(self, ticks=0):
+        """Run until nothing happens, at first and after each tick."""
+        for tick in range(ticks + 1):
+            if tick:
+                self.owner.tick()
+            for _ in range(1000):
+                for worker in self.workers.values():
+                    worker.read()
+                if not self.step():
+                    break
+            else:
+                raise AssertionError("the owner never comes to rest")
+
+    def drain(self):
+        self.run(1)
+        while busy := [worker for worker in self.workers.values() if worker.jobs]:
+            for worker in busy:
+                worker.finish()
+            self.run()
+
+    def _place(self):
+        return self.now * 1_000_000 + next(self.numbers)
+
+    def _send(self, inbox, signal):
+        if isinstance(signal, Answer):
+            self.answers.append(signal)
+        elif inbox in self.workers:
+            self.workers[inbox].inbox.append(signal)
+        else:
+            self.owner.roster.on_undelivered(inbox, is_returned=True)
