@@ -1,11 +1,14 @@
 """Unique and limited jobs on a real server: killed owners, workers and servers, and what operators do to it."""
 
+import os
 import re
+import subprocess
+import sys
 from contextlib import ExitStack, closing
 
 import pytest
 
-from dibs import AccessRefused, BrokerBusy, BrokerError, Dibs, Done, ResultCancelled
+from dibs import AccessRefused, BrokerBusy, BrokerError, Dead, Dibs, Done, ResultCancelled
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.gate import backlog, intake, owner
 from dibs.model.keys import Keys, with_keys
@@ -222,6 +225,23 @@ def test_a_merged_id_leads_to_its_job_after_a_takeover_and_a_purge(shop, world):
     world.open().cancel([call.id])
 
     assert ending.result(60).status == "cancelled"
+
+
+def test_a_merged_id_selects_the_dead_letter_of_its_job(shop, world, capfd):
+    first, call = shop.unique.enqueue(7), shop.unique.enqueue(7)
+    shop.has_merged(call, first)
+    shop.start(first)
+    shop.end(first, Dead("failed", ""))
+    until(lambda: [letter.id for letter in shop.app.control.dead(call.id)] == [first.id])
+    command = [sys.executable, "-m", "dibs", "dead", "replay", call.id, "--app", "tests.crash.gated_app:app"]
+    env = os.environ | {"DIBS_URL": world.url, "DIBS_TEST_NAMESPACE": world.namespace}
+
+    until(lambda: subprocess.run(command, env=env, cwd=ROOT, check=False).returncode == 0)
+
+    assert "replayed 1" in capfd.readouterr().out
+    shop.start(first)
+    shop.end(first, Dead("failed", ""))
+    until(lambda: shop.app.control.drop(call.id) == 1)
 
 
 def test_calls_with_one_id_get_the_result_of_their_job(shop):

@@ -21,6 +21,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
 from dibs.model.message import now_ms
+from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 
 if TYPE_CHECKING:
@@ -121,6 +122,14 @@ class RabbitGate:
         except BrokerError:  # the owner also reads the control stream
             states = [] if self._is_in_use() else [PublishState.RETURNED]
         return [] if PublishState.RETURNED in states else sorted(set(self._resolve(ids).values()).difference(ids))
+
+    def with_merged(self, selection: Selection) -> Selection:
+        """Add the jobs into which any of a selection's ids were merged."""
+        if not selection.ids:
+            return selection
+        self._read_control()
+        merged = self._resolve(selection.ids) if self._is_in_use() else {}
+        return msgspec.structs.replace(selection, ids=selection.ids.union(merged.values()))
 
     def purge(self, queue: str) -> int:
         """Delete the due gated jobs of a queue, and return their number."""
