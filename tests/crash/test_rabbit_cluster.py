@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from dibs import Done
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
+from dibs.model.keys import Keys, with_keys
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time, operator
@@ -20,7 +22,7 @@ from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
 from tests.doctor.looking import look
 from tests.load import Load
 from tests.rabbit_cluster import Cluster
-from tests.waiting import job, until
+from tests.waiting import job, receive, receive_nothing, until
 
 
 @pytest.fixture(scope="module")
@@ -116,3 +118,24 @@ def test_queues_on_a_dead_node_do_not_stop_the_others(stage, cluster, caplog):
 
     assert_done(stage, {"back"})
     until(lambda: "back" in {event.key for event in stage.events("plain")})
+
+
+@pytest.mark.parametrize("handover_timeout", [60.0])
+def test_keys_pass_to_other_workers_when_the_node_of_the_gates_owner_is_killed(stage, cluster):
+    jobs = [with_keys(job("q"), Keys(limit="api", by=key)) for key in "abb"]
+    with ExitStack() as stack:
+        doomed, surviving = (
+            stack.enter_context(closing(connect(node.url, namespace=stage.namespace))) for node in cluster.nodes[:2]
+        )
+        doomed.send(jobs)  # so that this node also leads the gate's queues
+        assert receive(doomed.consume(["q"], limit=1), 1)
+        consumer = surviving.consume(["q"], limit=3)
+        (running,) = receive(consumer, 1)
+        cluster.declare_last()
+
+        cluster.nodes[0].kill()
+
+        assert [each.message.id for each in receive(consumer, 1, within=180)] == [jobs[0].id]
+        assert receive_nothing(consumer)
+        consumer.settle([(running, Done())])
+        assert [each.message.id for each in receive(consumer, 1)] == [jobs[2].id]

@@ -379,7 +379,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             )
             for queue in queues
         }
-        missing = (selection.ids or frozenset()).difference(*found.values())
+        missing = _missing(app, selection.ids or frozenset(), frozenset[str]().union(*found.values()))
         counts = {queue: len(each) for queue, each in found.items() if each}
         if counts and not (verb == "replay" and ids) and not confirm(options, _question(app, verb, counts)):
             return DECLINED
@@ -404,6 +404,14 @@ def _separate_ids(app: Dibs, options: argparse.Namespace) -> tuple[list[str], li
         if not pattern:  # most likely an unset shell variable
             raise UsageError(f"{name}= is neither a dead letter's id nor a tag with a value. Nothing was changed.")
     return [word for word in options.ids if not is_term(word)], terms
+
+
+def _missing(app: Dibs, asked: frozenset[str], found: frozenset[str]) -> frozenset[str]:
+    """Return the ids without a dead letter. On RabbitMQ, that of a merged call has its job's id."""
+    missing = asked - found
+    if missing and found - asked:
+        return missing - {each for each, job in app.broker.ledger.find(missing).items() if job.id in found}
+    return missing
 
 
 def _question(app: Dibs, verb: str, counts: dict[str, int]) -> str:

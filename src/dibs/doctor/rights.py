@@ -39,7 +39,7 @@ def check(scene: Scene) -> Iterator[Finding]:
 
 def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
     """Tell whether an app that declares nothing can do without this right."""
-    own = tuple(f"{server.prefix}dibs.{kind}." for kind in ("roll", "reply", "lease"))
+    own = tuple(f"{server.prefix}dibs.{kind}." for kind in ("roll", "reply", "lease", "gate.inbox"))
     return denial.right == "configure" and not denial.name.startswith(own)
 
 
@@ -53,8 +53,8 @@ def _line(scene: Scene, server: ServerFacts) -> str:
         patterns = [everything] * 3
     else:
         patterns = [
-            f"^{dibs}\\.(roll|reply|lease)\\..*$",
-            f"^{dibs}(\\.ledger|\\.control|\\.delay\\..*|\\.reply.*|\\.roll.*|\\.lease\\..*)?$",
-            f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*))$",
+            f"^{dibs}\\.(roll|reply|lease|gate\\.inbox)\\..*$",
+            f"^{dibs}(\\.ledger|\\.control|\\.delay\\..*|\\.reply.*|\\.roll.*|\\.lease\\..*|\\.gate.*)?$",
+            f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*|gate.*))$",
         ]
     return shell("rabbitmqctl", "set_permissions", "-p", server.virtual_host, server.user, *patterns)

@@ -180,7 +180,7 @@ class RabbitBroker:
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
     ) -> Generator[DeadLetter]:
         """Yield dead letters of `queue`, oldest first. See `Broker.each_dead`."""
-        yield from self._dead_letters(queue).each(selection, after=after)
+        yield from self._dead_letters(queue).each(self.gate.with_merged(selection), after=after)
 
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
         """Yield the cause of each dead letter. See `Broker.dead_causes`."""
@@ -189,7 +189,7 @@ class RabbitBroker:
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
         """Put dead letters back into their queue. See `Broker.replay`."""
-        return self._dead_letters(queue).replay(selection)
+        return self._dead_letters(queue).replay(self.gate.with_merged(selection))
 
     def drop(self, queue: str, selection: Selection) -> int:
         """Delete these dead letters for good."""
@@ -197,7 +197,7 @@ class RabbitBroker:
             count = self._purge(queue, self._names.dead(queue))
             self._record(Dropped(None, queue, now_ms()))
             return count
-        return self._dead_letters(queue).drop(selection)
+        return self._dead_letters(queue).drop(self.gate.with_merged(selection))
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
         """Delete all messages of `queue` that are ready. See `Broker.purge`."""

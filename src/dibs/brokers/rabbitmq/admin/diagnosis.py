@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp import codec, errors, login
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.link import Link
-from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each
+from dibs.brokers.rabbitmq.amqp.probe import Probe, ask_each, exists
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher
 from dibs.brokers.rabbitmq.ledger.streams import STREAM
 from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, LEVELS, QUORUM, Names, level_arguments
@@ -82,6 +82,8 @@ class Diagnosis:
         is_fresh = not (has_exchange or depths or unavailable)
         ways = {names.roll: has_roll, names.reply: has_reply}
         denials = await self._denials(connection, there, streams, [way for way in ways if ways[way]])
+        if names.gate_jobs in depths and await exists(connection, names.gate_jobs):
+            denials += await _gate_denials(connection, names)
         differences = await asyncio.gather(*(self._compare(connection, queue, depths) for queue in there))
         other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
         missing_levels, other_levels = await self._levels(connection, depths, unavailable)
@@ -107,7 +109,7 @@ class Diagnosis:
         """Return the number of messages in each queue that exists, and the error of each one that is unavailable."""
         names = self._names
         asked = [name for queue in self._queues for name in _pair(names, queue)]
-        asked += [names.ledger, names.control, names.lost_queue, *map(names.level, range(LEVELS))]
+        asked += [names.ledger, names.control, names.lost_queue, names.gate_jobs, *map(names.level, range(LEVELS))]
         depths, unavailable = {}, {}
         answers = await ask_each(asked, partial(Probe().depth, connection))
         blank = [name for queue in self._queues if answers[name := names.stored(queue.name)] == (0, 0)]
@@ -254,6 +256,16 @@ async def _denial(connection: Connection, right: Right, name: str) -> Denial | N
     reply = await ask()
     is_denied = reply.code == errors.ACCESS_REFUSED and f"'{name}'" in reply.text
     return Denial(right=right, name=name) if is_denied else None
+
+
+async def _gate_denials(connection: Connection, names: Names) -> list[Denial]:
+    """Return the permissions that unique and limited jobs need and this login lacks."""
+    denials = await asyncio.gather(
+        _denial(connection, "configure", f"{names.gate}.inbox.x"),
+        _denial(connection, "write", names.gate),
+        *(_denial(connection, "read", queue) for queue in (names.gate_jobs, names.gate_reports)),
+    )
+    return [denial for denial in denials if denial is not None]
 
 
 async def _denial_to_bind(connection: Connection, exchange: str, written: str) -> Denial | None:

@@ -226,6 +226,12 @@ class Topology:
                 if levels > self._levels:
                     await self._declare_levels(connection, levels)
 
+    async def announce_gate(self, connection: Connection) -> None:
+        """Tell all workers and operators that the namespace has unique or limited jobs."""
+        if self._streams is not None and self.may_declare:
+            with contextlib.suppress(LedgerUnavailable):  # workers with such tasks join the gate without it
+                await control.order(connection, self._streams, [InUse(GATE)])
+
     async def _ensure_exchanges(self, connection: Connection) -> None:
         """Declare the exchanges for new jobs and for due jobs. Every work queue is bound to both."""
         async with self._declaring_exchanges:
@@ -266,8 +272,7 @@ class Topology:
         """Announce the gate first, so that no crash leaves jobs in a gate of which the workers do not know."""
         names = self.names
         if self._streams is not None and await self.probe.depth(connection, names.gate_reports) is None:
-            with contextlib.suppress(LedgerUnavailable):  # workers with unique or limited tasks join without it
-                await control.order(connection, self._streams, [InUse(GATE)])
+            await self.announce_gate(connection)
         await self._declare_or_adopt(connection, names.gate_jobs, ARGUMENTS["quorum"])
         await self.probe.declare(connection, names.gate_reports, QUORUM | SINGLE_CONSUMER)
         await self._ensure_exchanges(connection)
