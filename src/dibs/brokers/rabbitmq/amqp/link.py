@@ -257,7 +257,8 @@ class Link:
         self._failures += 1
         if self._failures == 1 and not isinstance(self.trouble, AccessRefused):
             with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the link
-                _log.warning("No connection to RabbitMQ; retrying. error=%s", self.trouble)
+                # Operators match this wording.
+                _log.warning("No connection to RabbitMQ; trying on. error=%s", self.trouble)
         if (rounds := self._failures - len(self._parameters)) >= 0:
             await asyncio.sleep(_BACKOFF.delay_after(rounds + 1))
 
