@@ -27,7 +27,7 @@ FLOORS = {
     "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,
     "dibs.brokers.waitlist": 1,
-    "dibs.moving.ends": 1,
+    "dibs.brokers.move_contract": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.sqlite": 2,
     "dibs.brokers.rabbitmq": 2,

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
+from dibs.brokers.move_contract import Piece
 from dibs.cli.move import _Bar, _tell_doubt
 from dibs.model.message import Message
-from dibs.moving.ends import Piece
 from dibs.moving.tally import Tally
 from tests.cli.conftest import Shell
 

@@ -16,8 +16,8 @@ from types import TracebackType
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
+from dibs.brokers.move_contract import Piece
 from dibs.model.message import new_id
-from dibs.moving.ends import Piece
 from dibs.moving.mover import Mover
 from tests.crash import tasks
 from tests.evidence import Event, events

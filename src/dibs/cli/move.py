@@ -18,7 +18,7 @@ from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.brokers.contract import Broker, Queue
-    from dibs.moving.ends import Piece
+    from dibs.brokers.move_contract import Piece
     from dibs.moving.mover import Mover
     from dibs.moving.tally import Tally
     from dibs.trial.screen import Screen

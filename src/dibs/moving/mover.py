@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 
 from dibs.brokers.contract import Broker, Queue
+from dibs.brokers.move_contract import Movable, MoveState, Piece, Sink, Source
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
-from dibs.moving.ends import Movable, MoveState, Piece, Sink, Source
 from dibs.moving.schedules import move_schedules
 from dibs.moving.tally import Refused, Tally
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.moving.ends import MoveState, Piece
+from dibs.brokers.move_contract import MoveState, Piece
 
 #: In the order in which they are shown.
 STATES: tuple[MoveState, ...] = ("ready", "delayed", "dead")

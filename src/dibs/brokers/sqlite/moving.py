@@ -1,4 +1,4 @@
-"""SQLite as the source and the target of `dibs move`. See `dibs.moving.ends` for what each verb promises.
+"""SQLite as the source and the target of `dibs move`. See `dibs.brokers.move_contract` for what each verb promises.
 
 As a source it marks: a job on its way looks like one that runs, its receipt being one that no worker makes. So no
 claim, purge or takeover touches it, and it stays so when the mover dies. One mover at a time is told by a file lock.
@@ -17,6 +17,7 @@ from itertools import groupby, starmap
 from typing import Any
 
 from dibs.brokers.contract import QueueInfo
+from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveState, Piece, apart, new_mark
 from dibs.brokers.sqlite import cancels, rows
 from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.consumer import SqliteConsumer
@@ -29,7 +30,6 @@ from dibs.brokers.sqlite.owner import open_file
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, UnknownQueue
 from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms
-from dibs.moving.ends import BATCH, BATCH_BYTES, Arrivals, MoveState, Piece, apart, new_mark
 
 
 class _Marked(rows.JobRow):

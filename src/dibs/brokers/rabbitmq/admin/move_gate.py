@@ -6,10 +6,10 @@ import contextlib
 from collections.abc import Generator, Sequence
 
 from dibs.brokers.contract import PurgeState
+from dibs.brokers.move_contract import Piece, apart
 from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
 from dibs.brokers.rabbitmq.gate.taker import Taker
-from dibs.moving.ends import Piece, apart
 
 
 class GateSource:

@@ -11,10 +11,10 @@ from collections.abc import Collection
 
 from pika import exceptions
 
+from dibs.brokers.move_contract import BATCH, BATCH_BYTES
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, requeue_all
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.moving.ends import BATCH, BATCH_BYTES
 
 #: The prefetch before message sizes are known, and its later limits in messages and bytes.
 _FIRST_AHEAD, _AHEAD, _AHEAD_BYTES = 50, 1000, 16 * 1024 * 1024

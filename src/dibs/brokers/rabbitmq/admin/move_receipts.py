@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from dibs.brokers.move_contract import Piece, began
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.model.message import now_ms
-from dibs.moving.ends import Piece, began
 
 #: Seconds by which the clocks of server and movers may differ.
 _SKEW = 600.0

@@ -1,4 +1,4 @@
-"""RabbitMQ as the target of `dibs move`. `dibs.moving.ends` has the contract.
+"""RabbitMQ as the target of `dibs move`. `dibs.brokers.move_contract` has the contract.
 
 After jobs are confirmed, a ledger entry records their arrival as a receipt.
 """
@@ -11,6 +11,7 @@ from functools import partial
 
 import msgspec
 
+from dibs.brokers.move_contract import Arrivals, Piece
 from dibs.brokers.rabbitmq.admin.move_receipts import MoveReceipts
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.probe import exists
@@ -24,7 +25,6 @@ from dibs.model import limits
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
 from dibs.model.url import Address
-from dibs.moving.ends import Arrivals, Piece
 from dibs.outcome import Dead, DeadLetter, is_reason
 
 #: The most jobs in one ledger record.

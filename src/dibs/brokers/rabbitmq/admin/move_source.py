@@ -1,4 +1,4 @@
-"""RabbitMQ as the source of `dibs move`. `dibs.moving.ends` has the contract.
+"""RabbitMQ as the source of `dibs move`. `dibs.brokers.move_contract` has the contract.
 
 It needs no marks: if a move is killed, the server requeues its messages and flags them as redelivered.
 """
@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
+from dibs.brokers.move_contract import MoveState, Piece, apart
 from dibs.brokers.rabbitmq.admin.browser import Browsed
 from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.brokers.rabbitmq.admin.move_gate import GateSource
@@ -41,7 +42,6 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import new_id, now_ms
 from dibs.model.url import Address
-from dibs.moving.ends import MoveState, Piece, apart
 from dibs.text.notices import warn
 
 _T = TypeVar("_T")

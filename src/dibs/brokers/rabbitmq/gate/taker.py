@@ -14,6 +14,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dibs.brokers.contract import PurgeState
+from dibs.brokers.move_contract import BATCH
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -21,7 +22,6 @@ from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.errors import BrokerError, BrokerUnavailable
-from dibs.moving.ends import BATCH
 
 #: Seconds that a takeover may last while its owner keeps sending orders, and between checks for errors.
 _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 300.0, 0.1
