@@ -208,8 +208,8 @@ class _Trial:
         RabbitMQ that is killed within two seconds of making a queue can lose it with what was confirmed in it:
         measured; probably rabbitmq/ra#443.
         """
-        if self._plan.limits is None:  # the added kills can stop schedules for longer than they catch up
-            self._ticks.start(self._plan)
+        if self._plan.limits is None and not self._ticks.start(self._plan):
+            self._say("Schedules are not checked: this login lacks the permissions for them.")
         for order in (Order("quick", 0.0, "", None), Order("async", 0.0, "", None, 0 if self._plan.limits else None)):
             task, args = gated_call_of(order)
             task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
@@ -242,6 +242,7 @@ class _Trial:
                 seen, deadline = came, time.monotonic() + self._options.patience
             if time.monotonic() > deadline:
                 self._say(f"No progress for {self._options.patience:g} s.")
+                self._ticks.collect()  # a busy worker may have prevented every count
                 return
 
     def _is_drained(self) -> bool:

@@ -9,24 +9,28 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 
 import msgspec
 
 from dibs.app import Dibs
 from dibs.chaos.plan import Plan
 from dibs.chaos.tasks import NAMESPACE
-from dibs.errors import BrokerError
+from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable
 from dibs.model.message import now_ms
 from dibs.outcome import Done
 from dibs.process.readable import is_readable
+from dibs.schedules.planning import CATCH_UP
 from dibs.schedules.records import tick_id
 from dibs.schedules.rules import Every
 
-_QUEUE = "ticks"
+#: The documented permissions cover names that begin with "dibs".
+_QUEUE = "dibs-ticks"
 #: A run has about as many ticks as jobs, up to this number, or one per second.
 _TICKS = 1050
 _SECOND = 1000
+#: Only the oldest job of a full catch-up is enqueued so many ms late.
+_FULL_CATCH_UP = (CATCH_UP["all"] - 1) * _SECOND
 #: Jobs that are received at once, seconds of silence that end a count, and the longest count.
 _BATCH, _SILENCE, _LONGEST_COUNT = 500, 0.5, 5.0
 
@@ -37,6 +41,8 @@ class TickReport(msgspec.Struct, frozen=True):
     due: int = 0
     lost: list[str] = []
     twice: list[str] = []
+    #: Further ticks that rightly got no job, because no worker could enqueue them in time.
+    beyond_catch_up: int = 0
 
 
 class Ticks:
@@ -44,36 +50,41 @@ class Ticks:
 
     def __init__(self, url: str, run: str) -> None:
         self._app = Dibs(url, namespace=NAMESPACE)
-        self._seen: Counter[str] = Counter()
+        #: When each job that was found was enqueued.
+        self._enqueued: dict[str, int] = {}
+        self._acknowledged: Counter[str] = Counter()
         self._task = self._app.task(name="tick", queue=_QUEUE)(lambda: None)
         self._run = run
         self._created: dict[str, int] = {}
         self._end = 0
-        self._due: list[str] = []
+        self._report = TickReport()
 
     @property
     def progress(self) -> int:
         """The number of due ticks whose jobs were found."""
-        return len(self._seen.keys() & self._due)
+        return self._report.due - len(self._report.lost)
 
-    def start(self, plan: Plan) -> None:
-        """Add the schedules."""
+    def start(self, plan: Plan) -> bool:
+        """Add the schedules. Return False if the login may not use them."""
         rule = Every(seconds=1, catch_up="all", overlap=True)
-        for number in range(math.ceil(min(plan.jobs, _TICKS) / plan.seconds)):
-            self._app.schedules.put(f"{self._run}-{number}", rule, self._task.prepare())
+        try:
+            self._app.control.purge(_QUEUE)  # checks the permission to read the jobs
+            for number in range(math.ceil(min(plan.jobs, _TICKS) / plan.seconds)):
+                self._app.schedules.put(f"{self._run}-{number}", rule, self._task.prepare())
+        except (AccessRefused, LedgerUnavailable):
+            return False
         self._created = {record.name: record.created for record in self._app.broker.schedules.read()}
+        return True
 
     def stop(self) -> None:
         """Expect all ticks until now."""
         self._end = now_ms() // _SECOND * _SECOND
-        self._due = [
-            tick_id(name, tick)
-            for name, created in self._created.items()
-            for tick in range(self._end, created, -_SECOND)
-        ]
+        self._report = self._compare()
 
     def collect(self) -> bool:
         """Remove the schedules that have caught up, count their jobs, and tell whether every tick has one."""
+        if not self._created:
+            return True
         broker = self._app.broker
         try:
             for record in broker.schedules.read():
@@ -83,29 +94,49 @@ class Ticks:
                 self._count_jobs()
         except BrokerError:  # it has not restarted yet
             return False
-        return self.progress == len(self._due)
+        finally:
+            self._report = self._compare()
+        return not self._report.lost
 
     def report(self) -> TickReport:
         """Return what `collect` has found."""
-        lost = [job_id for job_id in self._due if job_id not in self._seen]
-        return TickReport(len(self._due), lost, [job_id for job_id, count in self._seen.items() if count > 1])
+        return self._report
 
     def purge(self) -> None:
         """Remove all schedules and their jobs, also those of an earlier run."""
-        for record in self._app.broker.schedules.read():
-            self._app.schedules.remove(record.name)
-        self._app.control.purge(_QUEUE)
+        with suppress(AccessRefused, LedgerUnavailable):  # `start` reports it
+            for record in self._app.broker.schedules.read():
+                self._app.schedules.remove(record.name)
+            self._app.control.purge(_QUEUE)
 
     def close(self) -> None:
         """Close the connections."""
         self._app.close()
+
+    def _compare(self) -> TickReport:
+        """Count a tick without a job as lost, unless the schedule's next job began a full catch-up."""
+        found, beyond, lost = 0, 0, list[str]()
+        latest = max([self._end, *self._enqueued.values()]) // _SECOND * _SECOND
+        for name, created in self._created.items():
+            is_beyond = False
+            for tick in range(latest, created, -_SECOND):
+                if (job_id := tick_id(name, tick)) in self._enqueued:
+                    is_beyond = self._enqueued[job_id] - tick >= _FULL_CATCH_UP
+                    found += tick <= self._end
+                elif is_beyond:
+                    beyond += tick <= self._end
+                elif tick <= self._end:
+                    lost.append(job_id)
+        twice = [job_id for job_id, count in self._acknowledged.items() if count > 1]
+        return TickReport(found + len(lost), lost, twice, beyond)
 
     def _count_jobs(self) -> None:
         with closing(self._app.broker.consume([_QUEUE], limit=_BATCH)) as consumer:
             deadline = time.monotonic() + _LONGEST_COUNT
             while time.monotonic() < deadline:
                 if deliveries := consumer.receive(_BATCH):
-                    self._seen.update(delivery.message.id for delivery in deliveries)
+                    self._enqueued |= {each.message.id: each.message.enqueued or 0 for each in deliveries}
                     consumer.settle([(delivery, Done()) for delivery in deliveries])
+                    self._acknowledged.update(delivery.message.id for delivery in deliveries)
                 elif not is_readable(consumer, _SILENCE):
                     return

@@ -182,9 +182,10 @@ def lines(report: Report) -> list[Line]:
         Line("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
         Line("faults", str(sum(report.faults.values())), _list(report.faults)),
     ]  # fmt: skip
-    if (ticks := report.ticks).due:
+    if (ticks := report.ticks).due or ticks.beyond_catch_up:
         is_excused = bool(ticks.twice) and "broker" in report.faults
-        rows += [Line("ticks", str(ticks.due), "of schedules"), _none("missing ticks", ticks.lost)]
+        beyond = f"; {ticks.beyond_catch_up} more were too old to catch up" if ticks.beyond_catch_up else ""
+        rows += [Line("ticks", str(ticks.due), f"of schedules{beyond}"), _none("missing ticks", ticks.lost)]
         excused = Line("duplicate ticks", str(len(ticks.twice)), "allowed after a kill of the broker")
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.limits is not None:

@@ -29,8 +29,8 @@ report:
 
 schedules:
   Schedules tick every second during the faults. Each tick must become exactly
-  one job, or at least one if the broker is killed. They catch up 100 ticks, so
-  the broker must return within 100 seconds.
+  one job, or at least one if the broker is killed. They catch up 100 ticks;
+  older ones are counted separately.
 
 unique jobs and limits:
   With --limits, nine jobs in ten share 20 keys with a limit of 2, and the

@@ -12,7 +12,7 @@ from dibs.schedules.records import Position, Record, Tick, time_after
 from dibs.schedules.rules import Cron, Every
 
 #: The most missed ticks that get a job.
-_CATCH_UP = {"none": 0, "last": 1, "all": 100}
+CATCH_UP = {"none": 0, "last": 1, "all": 100}
 #: Ms that a tick may be late while workers run. RabbitMQ needs up to 45 seconds to replace a frozen owner.
 _GRACE = 60_000
 #: Ms before a rule that could not be evaluated is tried again.
@@ -34,7 +34,7 @@ def _plan(record: Record, rule: Cron | Every, position: Position, now: int, up_s
     first = position.tick_after(rule, position.cursor)
     if first > horizon:
         return Advance(record.name, record.revision, now, position, first + delay)
-    most = _CATCH_UP[rule.catch_up]
+    most = CATCH_UP[rule.catch_up]
     due, following = _latest_ticks(rule, position, first, horizon, most + 1)
     # After a long gap, such as a suspend or a jump of the clock, only the latest tick can be on time.
     on_time_from = max(up_since - delay, horizon - _GRACE, first if first >= horizon - _GRACE else due[-1])
@@ -65,7 +65,7 @@ def _latest_ticks(
     while True:
         is_complete = first >= horizon - window
         tick = first if is_complete else position.tick_after(rule, horizon - window)
-        ticks: deque[int] = deque(maxlen=_CATCH_UP["all"] + 1)
+        ticks: deque[int] = deque(maxlen=CATCH_UP["all"] + 1)
         while tick <= horizon:
             ticks.append(tick)
             tick = position.tick_after(rule, tick)
