@@ -1,12 +1,23 @@
 """Schedules beside workers of the released version, and over a rollback."""
 
-from dibs import Every
+from contextlib import closing, suppress
+
+from dibs import BrokerBusy, Every
 from dibs.model.message import now_ms
 from dibs.schedules.members import Member
 from tests.compat.test_versions import PYTHONS
 from tests.schedules.fleet import Fleet, stop
 from tests.schedules.stage import stored
 from tests.waiting import until
+
+
+def tick_until(scheduler, condition):
+    def poll():
+        with suppress(BrokerBusy):  # a stalled worker holds the write lock
+            scheduler.poll()
+        return condition()
+
+    until(poll)
 
 
 def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollback(shared_world, tmp_path):
@@ -19,11 +30,11 @@ def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollb
 
         # This process ticks for another queue, so only the old worker can run the jobs and end them.
         app.schedules.put("added", Every(seconds=1), fleet.note.prepare())
-        consumer = app.broker.consume(["other"], limit=1)
+        consumer = fleet.enter_context(closing(app.broker.consume(["other"], limit=1)))
         scheduler = consumer.schedule(Member(started=now_ms(), queues=("other",)))
         fleet.callback(scheduler.close)
-        until(lambda: scheduler.poll() >= 0 and sum(job.startswith("added@") for job in fleet.runs()) >= 2)
-        until(lambda: scheduler.poll() >= 0 and stored(app)["declared"].is_asleep)
+        tick_until(scheduler, lambda: sum(job.startswith("added@") for job in fleet.runs()) >= 2)
+        tick_until(scheduler, lambda: stored(app)["declared"].is_asleep)
         scheduler.close()
         stop(old)
 
@@ -32,4 +43,4 @@ def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollb
 
         assert fleet.runs()[job.id] == 1
         assert set(fleet.runs().values()) == {1}
-        assert [each.name for each in app.schedules if each.last_success_at] == ["added", "declared"]
+        until(lambda: [each.name for each in app.schedules if each.last_success_at] == ["added", "declared"])

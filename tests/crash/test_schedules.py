@@ -6,6 +6,7 @@ import pytest
 
 from dibs import Every
 from tests.schedules.fleet import Fleet, prove
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -30,4 +31,4 @@ def test_a_burst_worker_runs_the_ticks_that_are_due_and_ends(fleet, monkeypatch)
     assert fleet.start("later:3000000000", "--burst").wait(120) == 0
 
     assert fleet.runs() == {"due@2011-01-26T00:00:00Z": 1}
-    assert [[tick.status for tick in each.ticks] for each in fleet.app.schedules] == [["done"], []]
+    until(lambda: [[tick.status for tick in each.ticks] for each in fleet.app.schedules] == [["done"], []])

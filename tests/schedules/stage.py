@@ -2,16 +2,17 @@
 
 import datetime as dt
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from dibs import Dibs, WorkerInfo, current_job
+from dibs import BrokerBusy, Dibs, WorkerInfo, current_job
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.members import Member
 from tests.waiting import until
 
 START = dt.datetime(2030, 1, 7, 0, 0, 30, tzinfo=dt.UTC)
+TRACKER = "dibs.brokers.rabbitmq.schedules.tracker"
 
 
 class Stage:
@@ -20,11 +21,20 @@ class Stage:
         self.now = START
         #: The `CurrentJob` of every run of the task `note`.
         self.runs = []
+        self._monkeypatch = monkeypatch
         self._schedulers = []
         self._stack = ExitStack()
         monkeypatch.setattr(time, "time_ns", lambda: round(self.now.timestamp() * 1000) * 10**6)
         if world.name == "rabbitmq":
             monkeypatch.setattr("dibs.brokers.rabbitmq.schedules.owner._POLL", 0.05)
+            # `drain` does not report the job that it holds, so a slow one must not look like a vanished job.
+            monkeypatch.setattr(f"{TRACKER}._MISSES", 12)
+
+    def search_quickly(self):
+        """Let RabbitMQ's owner find a vanished job within a second."""
+        if self.world.name == "rabbitmq":
+            self._monkeypatch.setattr(f"{TRACKER}._SEARCH_EVERY", 0.1)
+            self._monkeypatch.setattr(f"{TRACKER}._MISSES", 4)
 
     def close(self):
         self._stack.close()
@@ -66,7 +76,8 @@ class Stage:
 
         def poll():
             for scheduler in self._schedulers:
-                scheduler.poll()
+                with suppress(BrokerBusy):  # a worker also tries again
+                    scheduler.poll()
             return condition()
 
         until(poll)
