@@ -10,7 +10,7 @@ import pytest
 from dibs import BadOption, Every, Limit
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, store, tracker
-from dibs.brokers.rabbitmq.schedules.state import Elected, State
+from dibs.brokers.rabbitmq.schedules.state import Elected, Staged, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
 from dibs.schedules.planning import plan
@@ -25,8 +25,8 @@ FIRST, SECOND = "note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"
 
 
 @pytest.fixture
-def quick_search(monkeypatch):
-    monkeypatch.setattr(tracker, "_SEARCH_EVERY", 0.1)
+def quick_search(stage):
+    stage.search_quickly()
 
 
 def state(app):
@@ -48,9 +48,9 @@ def count_calls(monkeypatch, owner, name):
 
 @pytest.mark.releases
 @pytest.mark.parametrize("copies", [[], ["dibs.schedules", "default"], ["dibs.schedules"]], ids=len)
-def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage, copies, request):
+def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage, copies):
     if len(copies) == 1:
-        request.getfixturevalue("quick_search")
+        stage.search_quickly()
     app = stage.app()
     app.schedules.put("note", MINUTELY, app.note.prepare())
     stage.advance(minutes=1)
@@ -62,8 +62,28 @@ def test_a_successor_finishes_a_tick_wherever_the_owner_or_the_server_died(stage
     until(lambda: state(app).jobs[FIRST].stage == ("sent" if "default" in copies else "stored"))
 
     assert stage.drain(app, 1) == [FIRST]
+    until(lambda: history(app) == ["00:01 done"])
     stage.tick(app)
     assert (history(app), state(app).jobs, app.drain()) == (["00:01 done"], {}, [])
+
+
+def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_search, monkeypatch):
+    async def miss_once(self, *_):
+        searches.append(1)
+        await self._log.append([Staged(FIRST, "stored")])
+        return [FIRST] if len(searches) == 1 else []
+
+    app, searches = stage.app(), []
+    monkeypatch.setattr(tracker, "_MISSES", 1)
+    monkeypatch.setattr(tracker.Tracker, "_find_missing", miss_once)
+    monkeypatch.setattr(outbox.Outbox, "_on_answer", lambda *_: None)
+    app.schedules.put("note", MINUTELY, app.note.prepare())
+    stage.advance(minutes=1)
+
+    stage.start(app)
+
+    until(lambda: len(searches) > 2 or history(app) == ["00:01 gone"])
+    assert history(app) == ["00:01 waiting"]
 
 
 def test_the_decisions_of_a_replaced_owner_do_not_count(stage, caplog):
@@ -89,7 +109,7 @@ def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(s
 
     stage.world.restart()
     stage.advance(minutes=1)
-    until(lambda: stored(app)["note"].ticks)
+    until(lambda: any(record.ticks for record in stored(app).values()))
     assert stored(app)["paused"].is_paused
     with stage.world.channel() as channel:
         until(lambda: state(app).jobs[FIRST].stage != "unsent")

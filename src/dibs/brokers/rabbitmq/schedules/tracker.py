@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE, Topology
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog
-from dibs.brokers.rabbitmq.schedules.state import Event, LedgerRead, Staged, Unfinished
+from dibs.brokers.rabbitmq.schedules.state import Event, LedgerRead, Stage, Staged, Unfinished
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
@@ -129,9 +129,10 @@ class Tracker:
             self._purged.intersection_update(jobs)
             due = {key: job for key, job in jobs.items() if self._search_at[key] < now and job.stage != "unsent"}
             due = {key: job for key, job in due.items() if job.due <= now_ms()}
+            stages = {key: job.stage for key, job in due.items()}
             missing = await self._find_missing(due, self._streams) if due and self._streams else []
             if missing or self._misses:
-                await self._count_misses(missing)
+                await self._count_misses({key: stages[key] for key in missing})
             await asyncio.sleep(_SEARCH_EVERY)
 
     def close(self) -> None:
@@ -229,7 +230,8 @@ class Tracker:
     async def _depth(self, queue: str) -> tuple[int, int]:
         return await self._topology.probe.depth(self._log.connection, queue) or (0, 0)
 
-    async def _count_misses(self, missing: list[str]) -> None:
+    async def _count_misses(self, missing: Mapping[str, Stage]) -> None:
+        """Take each job's stage from before the search. A job that was confirmed since may have just arrived."""
         end = await end_of(self._log.connection, self._topology.names.ledger) if missing else 0
         is_ledger_read = False
         if (reader := self._reader) is not None:
@@ -238,7 +240,7 @@ class Tracker:
                 is_ledger_read = True
         self._misses = {job_id: self._misses.get(job_id, 0) + is_ledger_read for job_id in missing}
         for job_id, count in self._misses.items():
-            if count >= _MISSES and (job := self._state.jobs.get(job_id)):
+            if count >= _MISSES and (job := self._state.jobs.get(job_id)) and job.stage == missing[job_id]:
                 self._misses[job_id] = 0
                 is_lost = job.stage == "sent"
                 self._events.append(Staged(job_id, "unsent") if is_lost else Ended(job.name, job_id, "gone", 0))
