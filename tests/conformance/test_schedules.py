@@ -65,6 +65,17 @@ def test_a_tick_during_a_deployment_runs_and_a_pause_survives_it(stage):
     assert new.schedules.get("paused").next_at == START + dt.timedelta(minutes=5, seconds=30)
 
 
+def test_a_deployment_that_changes_a_rule_keeps_the_overdue_tick_of_the_old_rule(stage):
+    old, new = stage.app(schedule=Cron("1 0 * * *")), stage.app(schedule=Every(minutes=2))
+    stage.tick(old)
+
+    stage.tick(new, minutes=5)
+
+    assert history(new) == ["00:01 waiting"]
+    assert stage.drain(new, 1) == ["note@2030-01-07T00:01:00Z"]
+    assert new.schedules.get("note").next_at == START + dt.timedelta(minutes=5, seconds=30)
+
+
 def test_a_slow_job_does_not_pile_up(stage):
     app = stage.app(schedule=MINUTELY)
     stage.start(app)
@@ -147,8 +158,8 @@ def test_a_running_worker_without_schedules_runs_one_that_is_added(stage):
     assert (run.priority, run.tags) == (7, {"text": "hello"})
     assert run.headers == {"tenant": 7, "none": None, "nested": {"list": [1.5, True]}}
     assert web.job(job_id).result(timeout=60) == "hello"
-    assert web.job(job_id).info().expires_at == stage.now + dt.timedelta(seconds=555)
-    assert [job.id for job in web.jobs(tags={"text": "hello"}).jobs] == [job_id]
+    until(lambda: [job.id for job in web.jobs(tags={"text": "hello"}).jobs] == [job_id])
+    until(lambda: web.job(job_id).info().expires_at == stage.now + dt.timedelta(seconds=555))
 
 
 def test_put_keeps_the_pause_the_ticks_and_for_the_same_rule_the_next_time(stage):
@@ -256,9 +267,8 @@ def test_two_namespaces_have_their_own_schedules_of_one_name(stage):
     assert not second.schedules.get("note").is_paused
 
 
-def test_a_purged_job_does_not_block_its_schedule(stage, monkeypatch):
-    if stage.world.name == "rabbitmq":
-        monkeypatch.setattr("dibs.brokers.rabbitmq.schedules.tracker._SEARCH_EVERY", 0.1)
+def test_a_purged_job_does_not_block_its_schedule(stage):
+    stage.search_quickly()
     app = stage.app(schedule=MINUTELY)
     stage.tick(app)
     stage.tick(app, minutes=1)
@@ -294,6 +304,7 @@ def test_an_expired_tick_is_a_dead_letter_and_keeps_its_time_in_a_replay(stage):
     stage.advance(seconds=11)
     until(app.drain)
     stage.tick(app)
+    until(lambda: app.schedules.get("note").error)
     failing = app.schedules.get("note").error
 
     stage.advance(seconds=1)

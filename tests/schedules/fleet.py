@@ -101,7 +101,8 @@ def prove(fleet, *, schedules, kills, restart_server=None):
     for name in ("changed", *steady):
         fleet.app.schedules.pause(name)
 
-    due = set().union(*(_ticks(name, created[name], end) for name in steady), _ticks("changed", after, end, 2000))
+    due = set().union(*(_ticks(name, created[name], end) for name in steady))
+    due |= _ticks("changed", before, end, 2000)  # both rules have these
     due |= _ticks("changed", created["changed"], before) | _ticks("removed", created["removed"], before)
     fleet.app.control.resume("default")
     until(lambda: due <= fleet.runs().keys())

@@ -188,6 +188,20 @@ def test_the_older_rule_returns_when_the_newer_worker_stops(stage):
 
 
 @on("memory")
+def test_delayed_ticks_survive_two_changes_of_the_rule(stage):
+    for minutes in (1, 2, 60):
+        app, rule = stage.app(), Every(minutes=minutes, catch_up="all", overlap=True)
+        app.schedules.declare("note", rule, app.note.using(delay=600).prepare())
+        stage.tick(app)
+        stage.advance(minutes=2)
+    assert app.schedules.get("note").next_at == START + dt.timedelta(seconds=30)
+
+    stage.tick(app, minutes=70)
+
+    assert [each.split()[0] for each in history(app)] == ["00:01", "00:02", "00:04", "01:00"]
+
+
+@on("memory")
 def test_a_schedule_that_changes_its_queue_keeps_its_pause(stage):
     stage.app(schedule=MINUTELY).schedules.pause("note")
     new = stage.app(schedule=MINUTELY, queue="reports")

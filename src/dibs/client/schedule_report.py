@@ -51,7 +51,8 @@ def _describe(record: Record, tasks: Mapping[str, AnyTask]) -> ScheduleInfo:
     try:
         rule = definition.rule()
         if not record.is_paused:
-            next_at = rule.after(to_moment(record.position.tick_after(rule, record.position.cursor) - 1))
+            moment = to_moment(record.position.tick_after(rule, record.position.cursor))
+            next_at = moment.astimezone(rule.after(moment).tzinfo)
     except BadOption as error:
         rule_error = str(error)
     return ScheduleInfo(

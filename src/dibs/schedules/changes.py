@@ -48,7 +48,9 @@ class Put(_Change, frozen=True, tag="put"):
         old = record.definition
         if old.is_declared and not new.is_declared:
             raise declared_error(self.name)
-        position = record.position if old.times == new.times else record.position.skip_to(self.at)
+        position = record.position
+        if old.times != new.times:  # a tick that falls into a deployment must still run
+            position = position.end_rule(old.times, self.at) if new.is_declared else position.skip_to(self.at)
         error = record.job_error if old.template == new.template else None
         return _revise(record, definition=new, position=position, job_error=error, is_asleep=False)
 

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
+from contextlib import suppress
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
+from dibs.errors import BadOption
 from dibs.model.headers import SCHEDULE, TICK, TICK_DISTANCE
 from dibs.model.message import Message
 from dibs.schedules.rules import EPOCH, MILLISECOND, CatchUp, Cron, Every
@@ -83,11 +85,19 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     gap: tuple[int, int] | None = None
     #: Ranges that were decided under a wrong clock.
     used: tuple[tuple[int, int], ...] = ()
+    #: Ranges in which earlier rules applied, each with its `Definition.times`. The current rule follows the last.
+    former: tuple[tuple[int, int, tuple[str, str] | int], ...] = ()
 
     def skip_to(self, time: int) -> Position:
         """Pass over all ticks up to this time."""
         gap = (self.cursor, time) if time - self.cursor > CLOCK_ERROR else self.gap
-        return Position(max(self.cursor, time), gap, self.used)
+        return replace(self, cursor=max(self.cursor, time), gap=gap)
+
+    def end_rule(self, times: tuple[str, str] | int, time: int) -> Position:
+        """Let another rule apply after this time, and keep the undecided ticks of the rule with `times`."""
+        former = [each for each in self.former[-4:] if each[1] > self.cursor]
+        start = former[-1][1] if former else self.cursor
+        return replace(self, former=(*former, (start, time, times))) if start < time else self
 
     @property
     def rewinds_before(self) -> int:
@@ -103,11 +113,20 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     def tick_after(self, rule: Cron | Every, time: int) -> int:
         """Return the first tick after `time` that is not in a used range."""
-        tick = time_after(rule, time)
+        tick = self._time_after(rule, time)
         for start, end in sorted(self.used):
             if start < tick <= end:
-                tick = time_after(rule, end)
+                tick = self._time_after(rule, end)
         return tick
+
+    def _time_after(self, rule: Cron | Every, time: int) -> int:
+        for start, end, times in self.former:
+            if time < end:
+                with suppress(BadOption):  # an unknown zone must not stop the rule that replaced it
+                    if (tick := time_after(_parse_rule(times, "last", overlap=False), max(start, time))) <= end:
+                        return tick
+                time = end
+        return time_after(rule, time)
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
