@@ -2,7 +2,8 @@
 
 import math
 import re
-from contextlib import ExitStack
+import shlex
+from contextlib import ExitStack, closing
 
 import pika
 import pytest
@@ -14,6 +15,7 @@ from dibs.brokers.rabbitmq.schedules.state import Elected, Staged, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
 from dibs.schedules.planning import plan
+from tests.doctor.looking import found, look
 from tests.schedules.stage import history, on, snapshot, stage_fixture, stored  # noqa: F401
 from tests.waiting import receive, until
 from tests.workers import ROOT
@@ -298,3 +300,17 @@ def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search,
         assert [each.name for each in web.schedules] == ["note", "setup"]
         assert stage.drain(worker, 1) == [job.id]
         until(lambda: history(web) == ["00:01 gone", "00:01 done"])
+
+
+def test_the_permissions_that_the_doctor_suggests_are_enough(stage, rabbit_node):
+    namespace, admin = stage.world.namespace, stage.app()
+    admin.schedules.put("note", MINUTELY, admin.note.prepare())
+    stage.tick(admin)
+    with rabbit_node.user(namespace, configure="^$", write="^$", read="^$") as url:
+        finding = found(look(url, admin.declared(), namespace=namespace, may_declare=False))["missing-rights"]
+    configure, write, read = shlex.split(finding.mend)[-3:]
+
+    with rabbit_node.user(namespace, configure=configure, write=write, read=read) as url, closing(stage):
+        stage.tick(stage.app(connect(url, namespace=namespace, may_declare=False)), minutes=1)
+
+        assert history(admin) == ["00:01 waiting"]

@@ -53,8 +53,8 @@ def _line(scene: Scene, server: ServerFacts) -> str:
         patterns = [everything] * 3
     else:
         patterns = [
-            f"^{dibs}\\.(roll|reply|lease|gate\\.inbox)\\..*$",
-            f"^{dibs}(\\.ledger|\\.control|\\.delay\\..*|\\.reply.*|\\.roll.*|\\.lease\\..*|\\.gate.*)?$",
-            f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*|gate.*))$",
+            f"^{dibs}\\.(roll|reply|lease|gate\\.inbox|schedules\\.worker)\\..*$",
+            f"^{dibs}(\\.(ledger|control|reply.*|roll.*|gate.*|(delay|lease|schedules\\.worker)\\..*))?$",
+            f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*|gate.*|schedules.*))$",
         ]
     return shell("rabbitmqctl", "set_permissions", "-p", server.virtual_host, server.user, *patterns)
