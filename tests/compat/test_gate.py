@@ -7,7 +7,7 @@ import pytest
 from dibs import Dead, Dibs
 from dibs.model.message import new_id
 from tests.compat.test_versions import Version
-from tests.conformance.asking import drain_until
+from tests.conformance.asking import drain_until, status
 from tests.conformance.gated import Shop
 from tests.waiting import receive, until
 
@@ -39,6 +39,7 @@ def test_after_a_rollback_plain_jobs_run_and_gated_jobs_wait_for_the_next_upgrad
     shop.app.broker.gate.override("api", 2)
     shop.close()
     cancelled, plain = shop.unique.enqueue(8), shop.plain.enqueue(7)
+    until(lambda: all(status(shop.app.broker, job.id) for job in (*jobs, cancelled, plain)))
 
     old.dibs("cancel", cancelled.id)
     until(lambda: old.dibs("worker", "released:app", "-p", "1", "--burst") is not None and plain.status() == "done")

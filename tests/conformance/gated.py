@@ -58,12 +58,17 @@ class Shop:
     def until(self, condition):
         until(lambda: not any(consumer.receive(0) for consumer in self.consumers) and condition())
 
+    def find(self, name):
+        return [each for each in self.app.broker.gate.report().limits if each.name == name]
+
     def info(self, name):
-        return next((each for each in self.app.broker.gate.report().limits if each.name == name), None)
+        """Wait until a limit is listed. A busy RabbitMQ can count no consumer, and the report is then empty."""
+        found = []
+        until(lambda: found.extend(self.find(name)) or found)
+        return found[0]
 
     def counts(self, name):
-        info = self.info(name)
-        return (0, 0, 0) if info is None else (info.running, info.waiting, info.delayed)
+        return next(((info.running, info.waiting, info.delayed) for info in self.find(name)), (0, 0, 0))
 
     def has(self, name, running=0, waiting=0, delayed=0):
         self.until(lambda: self.counts(name) == (running, waiting, delayed))

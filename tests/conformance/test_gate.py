@@ -10,11 +10,11 @@ from dibs import BadOption, Cancelled, Dead, Dibs, Done, Released, ResultCancell
 from dibs.brokers.gate import Blocker, KeyInfo
 from dibs.model.message import now_ms
 from dibs.moving.mover import Mover
-from tests.conformance.asking import drain_until, found
+from tests.conformance.asking import drain_until, found, life
 from tests.conformance.gated import API, Shop, work
 from tests.remote import RemoteConsumer
+from tests.waiting import PATIENCE, receive, until
 from tests.waiting import job as message
-from tests.waiting import receive, until
 
 HOUR = 3600
 PAST = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
@@ -25,6 +25,11 @@ shared = pytest.mark.parametrize("world", ["sqlite", "rabbitmq"], indirect=True)
 def shop(app):
     with closing(Shop(app)) as made:
         yield made
+
+
+@pytest.fixture
+def patient_drain(monkeypatch):
+    monkeypatch.setattr("dibs.execution.drain._PATIENCE", PATIENCE)
 
 
 def retry(delivery, delay):
@@ -150,8 +155,8 @@ def test_a_key_is_free_after_every_outcome_and_a_replay_waits_for_it(shop, task)
 
 def test_a_job_that_is_given_back_keeps_its_place(shop):
     job, _ = shop.limited.enqueue(7), shop.limited.enqueue(7)
-    other = shop.consume()
     shop.start(job)
+    other = shop.consume()
 
     shop.end(job, Released())
     shop.start(job, on=other)
@@ -249,7 +254,7 @@ def test_a_delay_a_pause_and_a_queue_without_a_worker_block_no_key(shop):
     paused = shop.both.using(queue="other", priority=9).enqueue(7, 7)
     shop.limited.using(queue="unserved", priority=9).enqueue(7)
     shop.limited.using(delay=HOUR, priority=9).enqueue(7)
-    shop.has_merged(shop.both.enqueue(7, 7), paused)
+    shop.has_merged(shop.both.using(queue="other").enqueue(7, 7), paused)
     assert shop.starts_nothing(other)
 
     job = shop.limited.using(delay=0.02).enqueue(7)
@@ -314,11 +319,12 @@ def test_a_job_with_two_keys_holds_neither_while_it_waits_and_says_why(shop):
     shop.start(limited)
     gate = shop.app.broker.gate
 
-    assert gate.blockers(job.id) == [
+    blockers = [
         Blocker(kind="unique", name="both", label="key=7", allowed=1, running=1, holders=[unique.id]),
         Blocker(kind="limit", name="api", label='note="b"', allowed=1, running=1, holders=[limited.id]),
     ]
-    assert (gate.blockers(unique.id), gate.blockers("unknown"), gate.report().blocked) == ([], [], {"default": 1})
+    shop.until(lambda: (gate.blockers(job.id), gate.report().blocked) == (blockers, {"default": 1}))
+    assert gate.blockers(unique.id) == gate.blockers("unknown") == []
     assert shop.info("api").busiest[0] == KeyInfo(label='key="b"', running=1, waiting=1, holders=[limited.id])
     shop.end(unique)
     assert shop.starts_nothing()
@@ -343,7 +349,7 @@ def test_a_number_set_by_hand_wins_over_the_newest_worker_which_wins_over_the_jo
 
     shop.start(*jobs[3:5])
     shop.until(lambda: ((info := shop.info("api")).allowed, info.declared, info.is_set_by_hand) == (5, 4, True))
-    assert gate.overrides() == {"api": 5}
+    until(lambda: gate.overrides() == {"api": 5})
     gate.override("api", None)
     shop.until(lambda: shop.info("api").allowed == 4)
     shop.end(jobs[0])
@@ -355,8 +361,9 @@ def test_a_private_key_is_shown_nowhere(shop):
     delivery = shop.start(secret.enqueue("hunter2"))
     waiting = secret.enqueue("hunter2")
     shop.has("api", running=1, waiting=1)
+    broker = shop.app.broker
 
-    shown = repr([shop.app.broker.gate.report(), shop.app.broker.gate.blockers(waiting.id), waiting.info()])
+    shown = repr([broker.gate.report(), broker.gate.blockers(waiting.id), life(broker, waiting.id, bool)])
 
     assert "hunter2" not in shown + repr(delivery.message.headers)
     assert delivery.message.headers["dibs-keys"]["unique"] not in shown
@@ -381,6 +388,7 @@ def test_jobs_without_keys_wait_for_them_and_lose_no_attempt(shop):
     assert [(job.info().attempt, len(job.info().runs)) for job in jobs] == [(1, 1), (1, 1)]
 
 
+@pytest.mark.usefixtures("patient_drain")
 def test_drain_runs_all_waiting_jobs(app):
     runs = []
     task = app.task(name="work", unique=True, limit=API)(lambda key: runs.append(key) or key)
@@ -416,7 +424,8 @@ def test_move_carries_waiting_jobs_and_numbers_and_merges_nothing(shop, tmp_path
         there, unique = target.unique.enqueue(7), source.unique.enqueue(7)
         limited = [source.limited.enqueue(7) for _ in range(3)]
         delayed = source.limited.using(delay=HOUR).enqueue(7)
-        due = delayed.info().due
+        due = life(source.app.broker, delayed.id, bool).due
+        until(source.app.broker.gate.overrides)
         source.has("api", waiting=3, delayed=1)
 
         Mover(source.app.broker, target.app.broker, types={}, on_doubt=print, on_progress=print).run(["default"])
@@ -431,6 +440,7 @@ def test_move_carries_waiting_jobs_and_numbers_and_merges_nothing(shop, tmp_path
 
 
 @pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
+@pytest.mark.usefixtures("patient_drain")
 def test_without_a_ledger_limits_work_and_unique_is_refused(world):
     with closing(Dibs(f"{world.url}?ledger=off", namespace=world.namespace)) as app:
         app.task(name="limited", limit=API)(work).enqueue(1, 2)

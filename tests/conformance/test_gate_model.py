@@ -1,5 +1,6 @@
 """Seeded random steps on every broker, against a plain list of jobs that follows the documented rules."""
 
+import itertools
 import random
 from contextlib import closing
 from dataclasses import dataclass
@@ -32,6 +33,8 @@ class Model:
         #: Oldest first.
         self.jobs = []
         self.allowed = 1
+        #: Growing, so that the order of due times does not depend on the clock.
+        self.delays = itertools.count(3600, 60)
         self.starts = self.merges = 0
 
     def select(self, *statuses):
@@ -49,7 +52,7 @@ class Model:
     def enqueue(self):
         choice = self.random.choice
         task, key, note = choice(["unique", "skipping", "limited", "both"]), choice([1, 2]), choice([1, 2])
-        queue, priority, delay = choice(QUEUES), choice([0, 4, 4, 9]), choice([None, None, None, 3600])
+        queue, priority, delay = choice(QUEUES), choice([0, 4, 4, 9]), choice([None, None, None, next(self.delays)])
         call = getattr(self.shop, task).using(queue=queue, priority=priority, delay=delay).enqueue(key, note)
         unique = None if task == "limited" else (task, key)
         candidates = self.select("ready", "delayed", "running" if task == "skipping" else None)
@@ -83,7 +86,7 @@ class Model:
         if job := self.pick("running"):
             again = job.delivery.message.after_failure("failed")
             ends = [(Done(), "done")] * 4 + [(Dead("failed", ""), "dead"), (Released(), "ready")]
-            ends += [(RetryIn(0, again), "ready"), (RetryIn(3600, again), "delayed")]
+            ends += [(RetryIn(0, again), "ready"), (RetryIn(next(self.delays), again), "delayed")]
             outcome, job.status = self.random.choice(ends)
             self.consumers[job.queue].settle([(job.delivery, outcome)])
             if isinstance(outcome, RetryIn):
@@ -108,7 +111,7 @@ class Model:
     def override(self):
         self.allowed = self.random.choice([1, 2, 3])
         self.shop.app.broker.gate.override("api", self.allowed)
-        self.shop.until(lambda: (info := self.shop.info("api")) and info.allowed == self.allowed)
+        self.shop.until(lambda: self.shop.info("api").allowed == self.allowed)
 
     def agrees(self):
         report, expected = self.shop.app.broker.gate.report(), {}

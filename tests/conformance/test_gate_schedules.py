@@ -15,6 +15,7 @@ def test_a_tick_that_meets_a_waiting_job_is_skipped_and_the_next_one_runs(stage)
 
     stage.until(lambda: [tick.status for tick in stored(app)["note"].ticks] == ["skipped"])
     assert stage.drain(app, 1) == [job.id]
+    stage.until(lambda: job.status() == "done")
     stage.advance(minutes=1)
     stage.until(lambda: history(app) == ["00:01 skipped", "00:02 waiting"])
     assert stage.drain(app, 1) == ["note@2030-01-07T00:02:00Z"]

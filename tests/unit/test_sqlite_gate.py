@@ -8,7 +8,7 @@ import pytest
 from dibs import Dibs, Done, Released
 from dibs.brokers.sqlite.gate import choosing, claimer
 from dibs.process.readable import is_readable
-from tests.conformance.gated import Shop
+from tests.conformance.gated import API, Shop, work
 from tests.waiting import until
 
 
@@ -73,6 +73,22 @@ def test_nothing_remains_of_a_key(shop, sql):
 
     for table in ("dibs_jobs", "dibs_waiting", "dibs_tags", "dibs_bodies"):
         assert sql(f"SELECT count(*) FROM {table}") == [(0,)]
+
+
+def test_the_digests_of_a_private_job_are_erased_with_its_arguments(shop, tmp_path):
+    task = shop.app.task(name="secret", unique=True, limit=API.by("key"), private=True)(work)
+    keys = task.prepare(7).message.headers["dibs-keys"]
+    shop.start(running := task.enqueue(7))
+    waiting, _ = task.enqueue(7), task.enqueue(7)
+    assert shop.starts_nothing()
+
+    waiting.cancel()
+    shop.end(running)
+    shop.close()
+    shop.app.close()
+
+    stored = b"".join(path.read_bytes() for path in tmp_path.glob("dibs.db*") if path.is_file())
+    assert [text.encode() in stored for text in (running.id, keys["unique"], keys["by"])] == [True, False, False]
 
 
 @pytest.mark.parametrize("change", ["end", "stop", "override"])
