@@ -266,6 +266,24 @@ def test_a_delay_a_pause_and_a_queue_without_a_worker_block_no_key(shop):
     assert shop.start(paused, on=other)
 
 
+def test_a_job_in_a_paused_queue_takes_no_call_for_another_queue(app):
+    app.queue("other")
+    app.broker.declare(app.declared())
+    app.control.pause("other")
+    until(lambda: any(queue.is_paused for queue in app.broker.queues(["other"])))
+    with closing(Shop(app)) as shop:
+        paused, active = shop.unique.using(queue="other").enqueue(7), shop.unique.enqueue(7)
+
+        assert active.id != paused.id
+        shop.has_merged(shop.unique.enqueue(7), active)
+        shop.start(active)
+        app.control.resume("other")
+        other = shop.consume("other")
+        assert shop.starts_nothing(other)
+        shop.end(active)
+        assert shop.start(paused, on=other)
+
+
 def test_priority_decides_and_then_age(shop):
     jobs = [shop.limited.using(priority=priority).enqueue(7) for priority in (4, 0, 9, 4, 5, 9)]
     shop.has("api", waiting=6)

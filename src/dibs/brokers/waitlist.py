@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 
 import msgspec
 
@@ -88,10 +88,10 @@ class Waitlist:
         if self._removed > len(self._tickets) + _SLACK:
             self._compact()
 
-    def find_waiting(self, unique: str, now: int) -> Ticket | None:
+    def find_waiting(self, unique: str, now: int, excluded_queues: Container[str] = ()) -> Ticket | None:
         """Return the ticket into which a call with this unique key is merged."""
         tickets = (self._tickets[serial] for serial in self._by_unique.get(unique, ()))
-        alive = (ticket for ticket in tickets if not ticket.is_expired(now))
+        alive = (ticket for ticket in tickets if not ticket.is_expired(now) and ticket.queue not in excluded_queues)
         return min(alive, key=lambda ticket: (max(ticket.due or 0, now), ticket.place), default=None)
 
     def peek(self, queue: str, now: int) -> Ticket | None:

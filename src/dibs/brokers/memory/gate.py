@@ -49,8 +49,9 @@ def merge(store: Store, call: Entry) -> str | None:
     """Merge a new call into a job of its key, and return that job's id. None if the call needs its own job."""
     if call.keys is None or not (unique := call.keys.unique):
         return None
-    now = now_ms()
-    if alike := [entry for entry, keys in _waiting(store) if keys.unique == unique and not _is_expired(entry, now)]:
+    now, paused = now_ms(), store.paused - {call.message.queue}
+    waiting = (entry for entry, keys in _waiting(store) if keys.unique == unique and not _is_expired(entry, now))
+    if alike := [entry for entry in waiting if entry.message.queue not in paused]:
         job = min(alike, key=lambda entry: (max(entry.message.due or 0, now), entry.seq))
         job.message = bring_forward(job.message, call.message)
         store.changed(job)

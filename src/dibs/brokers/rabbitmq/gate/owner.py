@@ -302,7 +302,8 @@ class Owner:
     def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
         if not (call.is_call and call.keys.unique) or call.token in self.roster.holders:
             return None
-        while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
+        paused = self._control.paused - {call.message.queue}
+        while (ticket := self._waitlist.find_waiting(call.keys.unique, now, paused)) is not None:
             waiting = self._backlog.jobs[ticket.token]
             if not self._was_cancelled(waiting, before=call):
                 return waiting

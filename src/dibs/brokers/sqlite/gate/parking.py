@@ -47,6 +47,8 @@ WHERE seq = ?
 _WAITING = f"""
 SELECT seq, id FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
 WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1)
+AND (NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = of_queue AND paused = 1)
+     OR of_queue = (SELECT queue FROM dibs_jobs WHERE id = ?3))
 ORDER BY max(not_before, ?2), seq LIMIT 1
 """  # noqa: S608
 _RUNNING = f"SELECT id, {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
@@ -94,7 +96,7 @@ def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
 
 def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | None:
     now = now_ms()
-    for seq, job_id in connection.execute(_WAITING, (keys.unique, now)).fetchall():
+    for seq, job_id in connection.execute(_WAITING, (keys.unique, now, call.id)).fetchall():
         connection.execute(_BRING_FORWARD, (max(0, call.due or 0), call.priority, call.expires, seq))
         connection.execute(_INDEX, (seq, keys.unique, "", now))
         return str(job_id)
