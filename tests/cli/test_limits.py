@@ -36,8 +36,8 @@ def shop(shell):
 @pytest.mark.slow
 def test_a_waiting_job_names_its_holder_and_starts_when_the_limit_is_raised(shell, shared_world):
     def number():
-        limit = shell.ok("limits", "--json").json()["limits"][0]
-        return limit["allowed"], limit["declared"], limit["is_set_by_hand"]
+        limits = shell.ok("limits", "--json").json()["limits"]
+        return [(limit["allowed"], limit["declared"], limit["is_set_by_hand"]) for limit in limits]
 
     with open_app(shared_world, shell) as app, closing(Shop(app)) as shop:
         holder, waiter = block(shop, shop.limited, "acme")
@@ -48,10 +48,10 @@ def test_a_waiting_job_names_its_holder_and_starts_when_the_limit_is_raised(shel
 
         assert shell.ok("limits", "set", "api", "--running", "5").out.startswith("set api to 5")
         shop.start(waiter)
-        until(lambda: number() == (5, 1, True))
+        until(lambda: number() == [(5, 1, True)])
 
         assert shell.ok("limits", "reset", "api").out == "reset api\n"
-        until(lambda: number() == (1, 1, False))
+        until(lambda: number() == [(1, 1, False)])
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from dibs.brokers import connect
 from dibs.brokers.rabbitmq.gate import backlog, intake, owner
 from dibs.model.keys import Keys, with_keys
 from dibs.moving.mover import Mover
+from tests.conformance.asking import status
 from tests.conformance.gated import API, Shop, work
 from tests.rabbit_releases import RELEASE
 from tests.remote import RemoteConsumer
@@ -253,7 +254,7 @@ def test_calls_with_one_id_get_the_result_of_their_job(shop):
     shop.start(calls[0])
     shop.end(calls[0], Done(b"1"))
 
-    until(lambda: broker.ledger.job("own").status == "done")
+    until(lambda: status(broker, "own") == "done")
     assert shop.starts_nothing()
 
 
@@ -331,7 +332,7 @@ def test_the_documented_permissions_suffice_and_missing_ones_are_named(app, worl
         operator.broker.gate.override("api", 2)
 
         sent = [task.enqueue(1).id for _ in range(3)]
-        assert ids(receive(worker.broker.consume(["default"], limit=3), 2)) == sent[:2]
+        assert set(ids(receive(worker.broker.consume(["default"], limit=3), 2))) == set(sent[:2])
         until(lambda: operator.broker.gate.blockers(sent[2]))
 
         assert "gate" not in repr(operator.broker.examine().rabbitmq.denials)

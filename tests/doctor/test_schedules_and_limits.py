@@ -37,6 +37,7 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
 
 def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
     def is_seen():
+        shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
         scenes.append(scene := look(app.url, app.declared(), namespace=app.namespace))
         return scene.workers and scene.gate.blocked and waiter.id in {job.id for job in scene.waiting}
 
@@ -45,7 +46,6 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
     with open_app(shared_world) as app, closing(Shop(app)) as shop:
         app.broker.gate.override("api", 1)
         _, waiter = block(shop, shop.limited, 7)
-        shop.consumer.show(NEW)
 
         until(is_seen)
 
