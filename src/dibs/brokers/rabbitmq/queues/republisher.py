@@ -111,7 +111,7 @@ class Republisher:
         self._refused[hold] = self._refused.get(hold, 0) + 1
         pause = _BACKOFF.delay_after(self._refused[hold])
         job, queues = batch.envelopes[0].id, ", ".join(batch.queues)
-        text = "An outcome can't be stored; retrying in %.0f s. job=%s queue=%s error=%s"
+        text = "An outcome can't be stored; trying again in %.0f s. job=%s queue=%s error=%s"
         _log.error(text, pause, job, queues, batch.error)
         self._look_if_idle()
         asyncio.get_running_loop().call_later(pause, self._again, hold)
