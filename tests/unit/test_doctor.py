@@ -150,10 +150,12 @@ def test_what_can_not_be_asked_for_is_told_and_the_rest_looked_at() -> None:
         def ledger(self) -> object:
             raise BrokerBusy("still")
 
+        gate = schedules = ledger
+
     looked = gather(Broken(), [], tasks=None, version="1")  # type: ignore[arg-type]  # as far as it is asked
 
-    assert looked.troubles == ["others have it", "still", "still"]
-    assert names(looked) == ["unreadable"] * 3
+    assert looked.troubles == ["others have it", *["still"] * 4]
+    assert names(looked) == ["unreadable"] * 5
 
 
 def test_numbers_have_their_noun() -> None:
