@@ -166,8 +166,8 @@ def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides:
     for group in due:
         if any(used[key] >= most for key, most in group.keys.capacities(numbers).items()):
             blocked[group.queue] += group.count
-        elif group.since:
-            ready_since[group.queue] = min(group.since, ready_since.get(group.queue, group.since))
+        elif since := group.since:
+            ready_since[group.queue] = min(since, ready_since.get(group.queue) or since)
     limits = [_sum_up(kind, name, by_name[kind, name], declared, overrides) for kind, name in sorted(by_name)]
     return GateReport(limits=limits, blocked=dict(blocked), ready_since=ready_since)
 

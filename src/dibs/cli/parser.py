@@ -20,7 +20,8 @@ class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` for values as people type and paste them. Its errors never show a password."""
 
     def __init__(self, **settings: Any) -> None:
-        super().__init__(**settings | {"formatter_class": argparse.RawDescriptionHelpFormatter})
+        settings["formatter_class"] = argparse.RawDescriptionHelpFormatter
+        super().__init__(**settings)
         self._may_intermix = True
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 

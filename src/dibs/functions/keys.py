@@ -6,7 +6,7 @@ import dataclasses
 import hashlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -151,4 +151,4 @@ def _fields(value: Any) -> dict[str, Any] | None:
         else getattr(value, "__attrs_attrs__", ())
     ):
         return {field.name: getattr(value, field.name, msgspec.UNSET) for field in fields}
-    return dict(value) if hasattr(type(value), "model_fields") else None
+    return dict(cast("Any", value)) if hasattr(type(value), "model_fields") else None

@@ -129,7 +129,7 @@ class Tracker:
             self._purged.intersection_update(jobs)
             due = {key: job for key, job in jobs.items() if self._search_at[key] < now and job.stage != "unsent"}
             due = {key: job for key, job in due.items() if job.due <= now_ms()}
-            stages = {key: job.stage for key, job in due.items()}
+            stages: dict[str, Stage] = {key: job.stage for key, job in due.items()}
             missing = await self._find_missing(due, self._streams) if due and self._streams else []
             if missing or self._misses:
                 await self._count_misses({key: stages[key] for key in missing})
