@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from pika import frame, spec
 
-from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.channel import Channel, reach_queue
 from dibs.brokers.rabbitmq.queues.topology import counts_requeues
 
 #: A channel, and the delivery tag under which it holds a message.
@@ -141,9 +141,3 @@ async def requeue_all(channel: Channel, queue: str) -> None:
         channel.raw.basic_nack(0, multiple=True)
         await reach_queue(channel, queue)
     await channel.close()
-
-
-async def reach_queue(channel: Channel, queue: str) -> None:
-    """Wait until the queue has the channel's acknowledgements. It defers them, so a close could overtake them."""
-    for _ in range(2):
-        await channel.look(queue)

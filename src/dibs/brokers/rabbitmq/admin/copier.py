@@ -17,9 +17,9 @@ import msgspec
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.admin import verbatim
-from dibs.brokers.rabbitmq.admin.browser import Browsed, Receipt, reach_queue
+from dibs.brokers.rabbitmq.admin.browser import Browsed, Receipt
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.queues.topology import LEVELS, Names, splits_levels

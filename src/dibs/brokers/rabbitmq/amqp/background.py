@@ -30,3 +30,10 @@ def threadsafe_callback(function: Callable[..., None], *arguments: Any) -> Calla
             loop.call_soon_threadsafe(function, *arguments)
 
     return call
+
+
+async def wait_at_most(event: asyncio.Event, timeout: float) -> None:
+    """Wait until the event is set or `timeout` seconds have passed."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            await event.wait()

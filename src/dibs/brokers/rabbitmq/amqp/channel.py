@@ -165,6 +165,12 @@ class Channel:
             watcher(reason)
 
 
+async def reach_queue(channel: Channel, queue: str) -> None:
+    """Wait until the queue has the channel's acknowledgements. It defers them, so a close could overtake them."""
+    for _ in range(2):
+        await channel.look(queue)
+
+
 async def request(connection: Connection, method: str, **arguments: Any) -> Any:
     """Call a method of pika's channel on a temporary channel, and return the server's answer.
 

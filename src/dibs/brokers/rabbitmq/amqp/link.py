@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors, login
+from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection, connect
 from dibs.brokers.rabbitmq.amqp.loop import Loop
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, UsageError
@@ -247,9 +248,7 @@ class Link:
             self._asked.clear()
             self._tell()
             self._on_refused(trouble)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_REFUSED_PAUSE):
-                    await self._asked.wait()
+            await wait_at_most(self._asked, _REFUSED_PAUSE)
         await self._pause()
 
     async def _pause(self) -> None:

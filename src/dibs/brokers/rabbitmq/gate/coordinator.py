@@ -11,7 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
+from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
@@ -119,8 +119,7 @@ class _Term:
             if not step.to_jobs:  # otherwise the first consumer of jobs may be due
                 due_in = TICK if step.next_at is None else (step.next_at - now_ms()) / 1000
                 await _wait(self.news, min(due_in, tick_at - time.monotonic()))
-        for _ in range(2):  # a quorum queue defers acknowledgements, so the close could overtake them
-            await asyncio.gather(*(channel.look(self._names.gate_jobs) for channel in self._intake.channels))
+        await asyncio.gather(*(reach_queue(channel, self._names.gate_jobs) for channel in self._intake.channels))
         self._finished.set()
         await self._connection.ended.wait()
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.move_contract import BATCH
+from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -89,9 +90,7 @@ class Taker:
             if self._is_lost or time.monotonic() - self._heard > self._timeout:
                 raise BrokerUnavailable(f"{self._link.location} stopped answering while {_DOING}. Try again.")
             self._news.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_CHECK_INTERVAL):
-                    await self._news.wait()
+            await wait_at_most(self._news, _CHECK_INTERVAL)
         async with asyncio.timeout(self._timeout):
             await self._reporter.flush()  # so that the batch is doubtful if this process is killed
         batch, self._batch = self._batch, []

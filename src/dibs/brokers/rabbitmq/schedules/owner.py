@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, envelope_to
 from dibs.brokers.rabbitmq.schedules.outbox import Outbox
@@ -62,9 +63,7 @@ class Owner:
             async with asyncio.timeout(_TURN_TIMEOUT):
                 await self._turn()
             wait = (self._idle_until - now_ms()) / 1000
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(wait, _POLL)):
-                    await self._log.news.wait()
+            await wait_at_most(self._log.news, min(wait, _POLL))
 
     async def _turn(self) -> None:
         await self._tracker.follow()
