@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from dibs.chaos.account import Account, RecordedRun
-from dibs.chaos.plan import LIMIT, Order
+from dibs.chaos.plan import LIMIT, Order, order_id
 from dibs.chaos.redelivery import SETTLING
 from dibs.chaos.server import Outage
 from dibs.chaos.wrecker import Strike
@@ -109,7 +109,7 @@ class LimitCheck:
         return [job for job, at in called.items() if latest.get(self._order(job).unique_key, -math.inf) < at]
 
     def _order(self, job: str) -> Order:
-        return self._orders[job.rpartition(".")[0]]
+        return self._orders[order_id(job)]
 
     def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[_Span]]:
         """Yield the runs that were in progress at each start."""

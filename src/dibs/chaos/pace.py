@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Mapping
 
 from dibs.chaos.account import Account
-from dibs.chaos.plan import Order
+from dibs.chaos.plan import Order, order_id
 
 #: The workers that must be up, so that several still compete for the keys after a kill.
 _WORKERS = 3
@@ -28,7 +28,7 @@ class Pace:
 
     def admit(self, ready_workers: int) -> bool:
         """Tell whether a fault may be made now, and count it if so."""
-        done = sum(self._orders[job.rpartition(".")[0]].key is not None for job in self._account.done)
+        done = sum(self._orders[order_id(job)].key is not None for job in self._account.done)
         if self._done and (ready_workers < _WORKERS or (len(self._done) == _FAULTS and done < self._done[0] + _JOBS)):
             return False
         self._done.append(done)

@@ -152,6 +152,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return sorted(faults, key=lambda fault: fault.at)
 
 
+def order_id(job: str) -> str:
+    """Return the part of a job's id that names its order."""
+    return job.rpartition(".")[0]
+
+
 def job_id(run: str, producer: int, handover: Handover, index: int, attempt: int) -> str:
     """Return the id of a job: of which run of chaos, whose, and at which try to hand it over."""
     return f"{run}.{producer}.{handover.number}.{index}.{attempt}"
@@ -160,7 +165,7 @@ def job_id(run: str, producer: int, handover: Handover, index: int, attempt: int
 def orders_by_id(plan: Plan, run: str) -> dict[str, Order]:
     """Return each order by the beginning of its job's id, to which only the try is added."""
     return {
-        job_id(run, producer, handover, index, 0).rpartition(".")[0]: order
+        order_id(job_id(run, producer, handover, index, 0)): order
         for producer in range(1, PRODUCERS + 1)
         for handover in plan.handovers(producer)
         for index, order in enumerate(handover.orders)

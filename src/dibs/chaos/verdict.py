@@ -10,7 +10,7 @@ import msgspec
 from dibs.chaos.account import Account
 from dibs.chaos.crew import Surprise
 from dibs.chaos.limits import LimitCheck, LimitReport
-from dibs.chaos.plan import LIMIT, Order, Plan
+from dibs.chaos.plan import LIMIT, Order, Plan, order_id
 from dibs.chaos.redelivery import SETTLING, Waits, measure
 from dibs.chaos.server import Outage
 from dibs.chaos.ticks import TickReport
@@ -150,7 +150,7 @@ def _is_expected(account: Account, findings: Findings, job: str) -> bool:
     """Tell whether a dead letter is where it should be: it always fails, or was cut off as often as is documented."""
     if findings.dead[job] == "crashed":
         return account.cuts(job) >= _DEATHS
-    return findings.dead[job] == "failed" and findings.orders[job.rpartition(".")[0]].kind == "hopeless"
+    return findings.dead[job] == "failed" and findings.orders[order_id(job)].kind == "hopeless"
 
 
 def _is_excused(surprise: Surprise, outages: Sequence[Outage]) -> bool:
