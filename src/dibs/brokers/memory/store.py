@@ -206,7 +206,7 @@ class Store:
                 entry = self.entries[first[2]]
                 entry.status, has_due = "ready", True
                 self._index(entry)
-        if has_due:  # whoever looked before asks when the next one is due, and these are no longer among them
+        if has_due:  # a consumer that checked earlier waits for the next delayed job and would miss these
             self.wake()
         while self._ends and self._ends[0][0] <= now:
             entry = heapq.heappop(self._ends)[2]

@@ -174,7 +174,7 @@ class _Waiter(threading.Thread):
             self._is_wanted = True
             try:
                 self._changed.wait_for(lambda: self._is_reached or self.is_over, timeout)
-            except BaseException:  # an interrupt: nobody will come for this waiter
+            except BaseException:  # an interrupt: no caller will collect this waiter
                 self._is_wanted = False
                 if self._is_reached:
                     self._give_up()
