@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import sys
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +12,7 @@ from dibs.cli.arguments import add_broker, add_json, add_verb, find_workers, ope
 from dibs.cli.filters import warn_if_unknown
 from dibs.cli.shown import iso, span
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
+from dibs.model.message import now_ms
 from dibs.text.commands import command
 from dibs.text.escaping import trimmed, visible
 
@@ -140,7 +140,7 @@ def _row(limit: LimitInfo) -> dict[str, Any]:
         "waiting": limit.waiting,
         "delayed": limit.delayed,
         "keys": limit.keys,
-        "oldest": span(limit.waiting_since and int(time.time() * 1000) - limit.waiting_since),
+        "oldest": span(limit.waiting_since and now_ms() - limit.waiting_since),
         "set": by_hand if limit.is_set_by_hand else "in code",
     }
 

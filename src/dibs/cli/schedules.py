@@ -24,7 +24,8 @@ from dibs.cli.arguments import (
 from dibs.cli.shown import count, cut, iso, pretty, span, text_of
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
-from dibs.schedules.status import STATUSES, format_rule, format_time, next_times, status_of, to_ms
+from dibs.schedules.records import to_ms
+from dibs.schedules.status import STATUSES, format_rule, format_time, next_times, status_of
 from dibs.text.escaping import trimmed, visible
 from dibs.text.spelling import describe_unknown, full_task_name
 

@@ -15,6 +15,7 @@ from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection, TagFilter
 from dibs.model.tags import check_tag_name, tag_text
+from dibs.schedules.records import to_ms
 
 #: An aware datetime, or an age as seconds or a timedelta.
 Moment = dt.datetime | dt.timedelta | float
@@ -167,7 +168,7 @@ def _time(name: str, given: object) -> int | None:
         case None:
             return None
         case dt.datetime() if given.utcoffset() is not None:
-            return (given - dt.datetime.fromtimestamp(0, dt.UTC)) // dt.timedelta(milliseconds=1)
+            return to_ms(given)
         case dt.timedelta() if given >= dt.timedelta():
             return now_ms() - given // dt.timedelta(milliseconds=1)
         case int() | float() if not isinstance(given, bool) and 0 <= given < _TIMESTAMP:

@@ -12,7 +12,8 @@ from markupsafe import Markup, escape
 from dibs.client.terms import format_tags
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
-from dibs.schedules.status import format_rule, format_time, to_ms
+from dibs.schedules.records import to_ms
+from dibs.schedules.status import format_rule, format_time
 from dibs.text.escaping import visible
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.

@@ -9,7 +9,8 @@ from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.scene import Scene
 from dibs.doctor.workers import is_too_old, report_too_old
 from dibs.schedules.info import ScheduleInfo
-from dibs.schedules.status import format_time, status_of, to_ms
+from dibs.schedules.records import to_ms
+from dibs.schedules.status import format_time, status_of
 
 
 def check(scene: Scene) -> Iterator[Finding]:

@@ -9,7 +9,8 @@ from dibs.client.schedule_report import describe
 from dibs.metrics.exposition import Family, Sample
 from dibs.model.message import now_ms
 from dibs.schedules.info import ScheduleInfo
-from dibs.schedules.status import due_time, status_of, to_ms
+from dibs.schedules.records import to_ms
+from dibs.schedules.status import due_time, status_of
 
 
 def measure_schedules(broker: Broker) -> list[Family]:

@@ -194,6 +194,11 @@ def times_of(rule: Cron | Every) -> tuple[str, str] | int:
     return (rule.expression, rule.zone) if isinstance(rule, Cron) else rule.interval // MILLISECOND
 
 
+def to_ms(moment: dt.datetime) -> int:
+    """Return an aware time as ms since 1970."""
+    return (moment - EPOCH) // MILLISECOND
+
+
 def to_moment(time: int) -> dt.datetime:
     """Return a stored time in UTC, without the rounding of floats."""
     return EPOCH + time * MILLISECOND
@@ -201,7 +206,7 @@ def to_moment(time: int) -> dt.datetime:
 
 def time_after(rule: Cron | Every, time: int) -> int:
     """Return `rule.after` for stored times."""
-    return (rule.after(to_moment(time)) - EPOCH) // MILLISECOND
+    return to_ms(rule.after(to_moment(time)))
 
 
 def tick_id(name: str, time: int) -> str:

@@ -6,8 +6,8 @@ import datetime as dt
 from typing import Literal, get_args
 
 from dibs.schedules.info import ScheduleInfo
-from dibs.schedules.records import to_moment
-from dibs.schedules.rules import EPOCH, MILLISECOND, Cron
+from dibs.schedules.records import to_moment, to_ms
+from dibs.schedules.rules import MILLISECOND, Cron
 
 ScheduleStatus = Literal["overdue", "failing", "asleep", "paused", "active"]
 STATUSES: tuple[ScheduleStatus, ...] = get_args(ScheduleStatus)
@@ -61,8 +61,3 @@ def format_time(moment: dt.datetime, schedule: ScheduleInfo) -> str:
 def due_time(schedule: ScheduleInfo, tick: dt.datetime) -> int:
     """Return when the job of this tick must be enqueued."""
     return to_ms(tick) + round(schedule.delay * 1000)
-
-
-def to_ms(moment: dt.datetime) -> int:
-    """Return an aware time as ms since 1970."""
-    return (moment - EPOCH) // MILLISECOND
