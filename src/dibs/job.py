@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import threading
 import time
@@ -28,6 +29,7 @@ from dibs.errors import (
     UsageError,
 )
 from dibs.ledger.life import Ending, JobInfo, Status
+from dibs.model.backoff import Backoff
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.process.threads import in_thread
@@ -362,10 +364,7 @@ def messages_of(prepared: Iterable[Prepared[Any]]) -> list[Message]:
 
 
 def _pauses() -> Iterator[float]:
-    pause = _CHECK_AFTER
-    while True:
-        yield pause
-        pause = min(2 * pause, _CHECK_EVERY)
+    return map(Backoff(first=_CHECK_AFTER, limit=_CHECK_EVERY, jitter=False).delay_after, itertools.count(1))
 
 
 def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:

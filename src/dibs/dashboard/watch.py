@@ -16,6 +16,7 @@ import msgspec
 
 from dibs.dashboard.view import PageView
 from dibs.errors import BrokerUnavailable, DibsError
+from dibs.model.backoff import Backoff
 
 #: Seconds from one look to the next, and at the most while the broker can't be asked.
 _PERIOD, _PATIENCE = 1.0, 5.0
@@ -141,7 +142,7 @@ class Broadcaster:
 
     async def _poll(self) -> None:
         loop = asyncio.get_running_loop()
-        pause = _PERIOD
+        backoff, failures = Backoff(first=_PERIOD, limit=_PATIENCE, jitter=False), 0
         while True:
             began = loop.time()
             is_gone = False
@@ -160,8 +161,8 @@ class Broadcaster:
                 is_gone = is_gone or gone is not None
             # Looking may take up to half of the time: a slow broker is asked less often.
             took = loop.time() - began
-            pause = min(pause * 2, _PATIENCE) if is_gone else max(_PERIOD, took)
-            await asyncio.sleep(max(pause - took, took))
+            failures = failures + 1 if is_gone else 0
+            await asyncio.sleep(max(backoff.delay_after(failures + 1) - took, took))
 
     def _ask(self, view: PageView) -> tuple[dict[str, str], str | None]:
         try:

@@ -14,6 +14,7 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.errors import DibsError
+from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 from dibs.top.cells import one_line
 from dibs.top.look import Look, look
@@ -80,11 +81,13 @@ class Poller:
         self._requests.put(None)
 
     def _run(self) -> None:
-        pause = self._interval
+        backoff = Backoff(first=min(2 * self._interval, _PATIENCE), limit=_PATIENCE, jitter=False)
+        failures = 0
         try:
             while True:
                 began = time.monotonic()
-                pause = self._interval if self._look() else min(max(pause * 2, self._interval), _PATIENCE)
+                failures = 0 if self._look() else failures + 1
+                pause = backoff.delay_after(failures) if failures else self._interval
                 # Looking takes half of the time at the most: a broker that is slow is asked less often.
                 took = time.monotonic() - began
                 if not self._rest(max(pause - took, took)):

@@ -14,6 +14,7 @@ import math
 import threading
 import time
 
+from dibs.model.backoff import Backoff
 from dibs.worker.frames import Start
 from dibs.worker.line import SupervisorLine
 
@@ -24,9 +25,8 @@ _PATIENCE = 0.001
 #: What a thread that tries anew is trusted with, and what it has earned at the most. A short job earns one, any other
 #: one costs as much as a try: another program may have had the processor.
 _TRY, _MOST = 16, 64
-#: Seconds until the next try: doubles from the first to the second while they fail. So where jobs are long, one in a
-#: thousand milliseconds is lost.
-_PAUSE, _LONGEST_PAUSE = 0.002, 1.0
+#: The pause after a failed try. If all jobs are long, the tries cost one millisecond a second.
+_BACKOFF = Backoff(first=0.002, limit=1.0, jitter=False)
 #: Seconds without a job after which there is peace: whoever watches sleeps, and the next job is passed on.
 _LULL = 0.005
 
@@ -47,7 +47,7 @@ class Relay:
         #: How far the next job is trusted to be short; 0: the baton is passed on before it.
         self._trust = 0
         self._next_try = 0.0
-        self._pause = _PAUSE
+        self._failures = 0
 
     def wait_for_baton(self) -> None:
         """Return with the baton."""
@@ -67,7 +67,7 @@ class Relay:
         elif self._trust < _MOST:
             self._trust += 1
             if self._trust == _MOST:
-                self._pause = _PAUSE
+                self._failures = 0
 
     def trusts(self, now: float) -> bool:
         """Tell whether who has the baton is to keep it while he runs the next job."""
@@ -77,8 +77,8 @@ class Relay:
 
     def _give_up(self, now: float) -> None:
         self._trust = 0
-        self._next_try = now + self._pause
-        self._pause = min(2 * self._pause, _LONGEST_PAUSE)
+        self._failures += 1
+        self._next_try = now + _BACKOFF.delay_after(self._failures)
 
 
 class SlotThread:
