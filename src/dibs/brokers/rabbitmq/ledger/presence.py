@@ -115,7 +115,6 @@ class Presence:
 
     def _on_call(self, _channel: Any, _method: Any, properties: Encoded, _body: bytes) -> None:
         asked = codec.decode(properties.data)
-        queue = asked.get("reply_to", "")
-        if not queue.startswith(f"{self._names.reply}."):
+        if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return
         self._notify(Notification(queue, msgspec.json.encode(self._snapshot), asked.get("correlation_id")))

@@ -50,6 +50,10 @@ class LedgerNames:
         #: An empty queue that every worker consumes, so that the server counts the workers.
         self.present = f"{self.roll}.present"
 
+    def reply_queue(self, reply_to: object) -> str | None:
+        """Return a message's `reply_to` if it names a reply queue of this namespace. Any program can set it."""
+        return reply_to if isinstance(reply_to, str) and reply_to.startswith(f"{self.reply}.") else None
+
 
 class Streams:
     """The streams of one namespace. Shared by the connections of a process."""
