@@ -117,7 +117,7 @@ def require_shared(url: str) -> None:
     """
     from dibs.model.url import parse  # noqa: PLC0415
 
-    if parse(url).scheme == "memory":
+    if not parse(url).is_shared:
         raise UsageError(
             "memory:// exists only inside one process, so a command cannot reach it. "
             "Name another broker with --url or DIBS_URL."

@@ -67,10 +67,14 @@ class LazyBroker:
         return of_file(os.path.abspath("dibs.db"))  # noqa: PTH100 -- pathlib is not imported yet, as often as not
 
     @property
+    def address(self) -> Address:
+        """The parts of the URL, with absolute paths."""
+        return self._used_address or self._address or read(self.url)
+
+    @property
     def absolute_url(self) -> str:
         """The URL in a form that names the same SQLite file from every working directory."""
-        address = self._used_address or self._address or read(self.url)
-        if address.scheme != "sqlite":
+        if not (address := self.address).is_file:
             return self.url
         _, mark, query = self.url.partition("?")
         return of_file(address.path or "") + mark + query

@@ -49,6 +49,16 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
         return f"Address({self.masked!r})"
 
     @property
+    def is_file(self) -> bool:
+        """Whether `path` is a file on this machine. A relative one depends on the working directory."""
+        return self.scheme == "sqlite"
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether other processes can reach the broker. Unlike `Capabilities`, this needs no connection."""
+        return self.scheme != "memory"
+
+    @property
     def masked(self) -> str:
         """The URL for people: without the password and the query."""
         login = "" if self.user is None else f"{self.user}:***@" if self.password is not None else f"{self.user}@"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dibs.errors import AppNotFound, DibsError
+from dibs.model.url import parse
 from dibs.outcome import Done, Outcome, Released
 from dibs.worker.activity import Activity
 from dibs.worker.broker_client import BrokerClient
@@ -265,7 +266,7 @@ class Supervisor:
         options = self._options
         with self._signals.interrupting():
             self._client.connect(ready, options)
-        if ready.url.startswith("sqlite:"):
+        if parse(ready.url).is_file:  # later executors must use the same file
             self._url = ready.url
         self._slots.returns = self._client.returns
         self._slots.has_atomic_settle = self._client.has_atomic_settle
