@@ -412,7 +412,8 @@ class Dibs:
             BadOption: a filter, the limit or the cursor is invalid.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        return find_jobs(self.broker.ledger, filters, limit=limit, after=after, timeout=timeout)
+        ledger = None if self._connection.is_default_missing() else self.broker.ledger
+        return find_jobs(ledger, filters, limit=limit, after=after, timeout=timeout)
 
     async def ajobs(
         self,

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Literal, Protocol, TypeVar, Unpack
 
 from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.client.connection import LazyBroker
 from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
 from dibs.errors import BadOption, BrokerBusy, LedgerUnavailable, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
@@ -20,6 +21,8 @@ T = TypeVar("T")
 
 
 class _App(Protocol):
+    _connection: LazyBroker
+
     @property
     def broker(self) -> Broker: ...
     @property
@@ -43,6 +46,8 @@ class Control:
                 workers. If the app has none, dibs takes the names from the ledger.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
+        if self._is_empty():
+            return []
         broker = self._app.broker
         wanted = known_queues(broker, self._app.queue_names.union(check_text("queue", name) for name in names))
         if workers is None:
@@ -54,7 +59,7 @@ class Control:
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""
-        return self._app.broker.ledger.workers()
+        return [] if self._is_empty() else self._app.broker.ledger.workers()
 
     def dead(
         self,
@@ -83,6 +88,8 @@ class Control:
             check_text("after", after)
             if queue is None:
                 raise BadOption("after= continues the list of one queue. Pass queue= too.")
+        if self._is_empty():
+            return []
         most = min(limit or sys.maxsize, sys.maxsize)
         pages = self._in_each(queue, lambda name: self._app.broker.dead(name, selection, limit=most, after=after))
         if queue is not None:
@@ -165,6 +172,9 @@ class Control:
         """Call `purge` without blocking the event loop."""
         return await in_thread(self.purge, queue, state)
 
+    def _is_empty(self) -> bool:
+        return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface
+
     def _in_each(self, queue: str | None, call: Callable[[str], T]) -> list[T]:
         """Return the result of `call` for this queue, or for each queue of which `app.jobs` can list jobs."""
         if queue is not None:
@@ -183,8 +193,9 @@ def _select_strictly(ids: Collection[str | Iterable[str]], filters: DeadFilters,
     for name, value in filters.items():
         if value is None or (name in {"queue", "task", "tags"} and not value):
             raise BadOption(f"{name}={value!r}: a filter must have a value. Nothing was changed.")
-    if not (ids or filters or is_all is True):
-        raise BadOption("Pass job ids or a filter, or all=True for every dead letter. Nothing was changed.")
+    if not (ids or filters.keys() - {"status"} or is_all is True):
+        wanted = "a filter other than status" if filters else "a filter"
+        raise BadOption(f"Pass job ids or {wanted}, or all=True for every dead letter. Nothing was changed.")
     if is_all and selection != EVERY:
         raise BadOption("all=True cannot be combined with ids, or with filters other than queue=.")
     return selection

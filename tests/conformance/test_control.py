@@ -44,7 +44,7 @@ def test_replay_and_drop_change_only_the_selected_letters(app, control):
     until(lambda: ids(control.dead()) == ["a1", "b2"])
 
     assert control.drop(tags={"order": "4*"}, queue="b", status="dead") == 1
-    assert control.replay(all=True) == 1
+    assert control.replay(all=True, status="dead") == 1
     until(lambda: sorted(found(app, tags={"order": "*"})) == ["a1", "b1"])
 
 
@@ -52,7 +52,13 @@ def test_an_empty_or_invalid_filter_touches_nothing(control):
     invalid = [{"queue": None}, {"task": ""}, {"tags": {}}, {"tags": {"order": None}}, {"older": None}]
     invalid += [{"status": "ready"}, {"status": []}, {"tag": {"order": 1}}, {"all": True, "task": "other"}]
     for change in (control.replay, control.drop):
-        for filters in [{}, {"all": "no"}, *invalid, *({"queue": "a"} | each for each in invalid)]:
+        for filters in [
+            {},
+            {"all": "no"},
+            {"status": "dead"},
+            *invalid,
+            *({"queue": "a"} | each for each in invalid),
+        ]:
             with pytest.raises(BadOption):
                 change(**filters)
         for job_id in (None, [None], {}):

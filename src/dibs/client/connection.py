@@ -10,6 +10,7 @@ from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
 from dibs.errors import BadOption, StoreUnusable
 from dibs.model.url import Address, of_file
+from dibs.text import notices
 from dibs.text.escaping import trimmed
 
 
@@ -52,8 +53,9 @@ class LazyBroker:
         #: The URL of `_broker`: the working directory and the environment may change after first use.
         self._used_url = ""
         self._used_address: Address | None = None
-        #: Whether `_broker` is the default file, and `create_default` has not looked for that file yet.
+        #: Whether `_broker` is the default file, and that file has not been seen yet.
         self._may_lack_default = False
+        self._has_warned = False
         #: The given URL, resolved against the working directory of that moment.
         self._address: Address | None = None if url is None else read(url)
 
@@ -91,7 +93,7 @@ class LazyBroker:
     def create_default(self) -> bool:
         """Create the default file if that is the broker and is missing. Return whether this call created it.
 
-        Only producers call this. A reader in the wrong directory must get an error, not an empty database.
+        Only producers call this. A reader in the wrong directory must not leave an empty database there.
 
         Raises:
             StoreUnusable: the file cannot be created.
@@ -103,6 +105,23 @@ class LazyBroker:
             is_created = _create(broker.location)
             self._may_lack_default = False
         return is_created
+
+    def is_default_missing(self) -> bool:
+        """Tell whether the broker is the default file and has not been created yet. If so, log one warning."""
+        broker = self.broker
+        if not self._may_lack_default:
+            return False
+        with self._lock:  # see `create_default`
+            if os.path.lexists(broker.location):
+                self._may_lack_default = False
+                return False
+            has_warned, self._has_warned = self._has_warned, True
+        if not has_warned:
+            notices.log(
+                f"There is no database {broker.location} yet, so lists are empty. The first enqueue or worker "
+                "creates it. To use another broker, set DIBS_URL."
+            )
+        return True
 
     def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
         """Switch to another broker or change its settings. See `Dibs.use`."""

@@ -11,7 +11,7 @@ import msgspec
 
 from dibs.errors import BadArguments, BadOption
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status
+from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection, TagFilter
 from dibs.model.tags import check_tag_name, tag_text
@@ -82,12 +82,18 @@ def select_dead(ids: Collection[str | Iterable[str]], filters: DeadFilters) -> S
     )
 
 
-def find_jobs(ledger: Ledger, filters: JobFilters, *, limit: int, after: str | None, timeout: float | None) -> Page:
-    """Read the ledger until the page is full, no job is left or the time is over. See `Dibs.jobs`."""
+def find_jobs(
+    ledger: Ledger | None, filters: JobFilters, *, limit: int, after: str | None, timeout: float | None
+) -> Page:
+    """Read the ledger until the page is full, no job is left or the time is over. None is an empty ledger."""
     selection = select_jobs(filters)
     check_limit(limit)
     if timeout is not None and not (isinstance(timeout, (int, float)) and timeout >= 0):
         raise BadOption(f"timeout={timeout!r}: must be 0 seconds or more, or None for no limit.")
+    if ledger is None:
+        if after is not None:
+            read_cursor(after)
+        return Page([], None)
     start = time.monotonic()
     found: list[JobInfo] = []
     while True:
