@@ -290,13 +290,14 @@ class Dibs:
     def on_dead(self, function: Callable[[DeadJob], R], /) -> Task[[DeadJob], R, Any]: ...
     @overload
     def on_dead(
-        self, *, name: str | None = None, **options: Unpack[TaskOptions]
+        self, *, name: str | None = None, same_queue: bool = False, **options: Unpack[TaskOptions]
     ) -> Callable[[Callable[[DeadJob], R]], Task[[DeadJob], R, Any]]: ...
     def on_dead(
         self,
         function: Callable[[DeadJob], Any] | None = None,
         *,
         name: str | None = None,
+        same_queue: bool = False,
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Register a task that is enqueued with a `DeadJob` whenever a job or a plain message becomes a dead letter.
@@ -305,13 +306,16 @@ class Dibs:
 
         Args:
             name, options: as for `task`. A worker must consume its queue.
+            same_queue: use the dead job's queue, which has a worker. After a plain message, `queue` still applies.
 
         Raises:
             BadTask: as for `task`, or the function does not take one argument.
             BadName, BadOption: a value is invalid.
         """
         sending, policy = split_options({**self._defaults, **options})
-        register = functools.partial(self._add_death_handler, name=name, options=sending, policy=policy)
+        register = functools.partial(
+            self._add_death_handler, name=name, options=sending, policy=policy, same_queue=same_queue
+        )
         return register if function is None else register(function)
 
     # Enqueuing
@@ -657,7 +661,13 @@ class Dibs:
         )
 
     def _add_death_handler(
-        self, function: Callable[[DeadJob], Any], *, name: str | None, options: Options, policy: Policy
+        self,
+        function: Callable[[DeadJob], Any],
+        *,
+        name: str | None,
+        options: Options,
+        policy: Policy,
+        same_queue: bool,
     ) -> AnyTask:
         task = make_task(
             function, name, options=options, policy=policy, tags=(), namespace=self.namespace, enqueue=self._enqueue
@@ -666,7 +676,8 @@ class Dibs:
         self._register(task, is_named=name is not None)
         template, now = options.make_template(content_type="application/json", task=task.name), now_ms()
         expires_ms = None if (deadline := options.deadline(now)) is None else deadline - now
-        self._hooks.on_dead.append(DeathHandler(template, expires_ms, task.name in self._hooks.integration_tasks))
+        is_integration = task.name in self._hooks.integration_tasks
+        self._hooks.on_dead.append(DeathHandler(template, expires_ms, is_integration, same_queue or is_integration))
         return task
 
     def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:

@@ -12,6 +12,8 @@ import msgspec
 from dibs.errors import BadOption, UsageError
 from dibs.model.headers import TICK, user_headers
 from dibs.model.message import Message, enqueue_time, to_datetime
+from dibs.model.options import Policy
+from dibs.outcome import Retry
 
 if TYPE_CHECKING:
     from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
@@ -81,6 +83,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     _message: Message
     _watch: Watch
+    _policy: Policy = Policy()
 
     def __repr__(self) -> str:
         """Name the job and its task, never its arguments: this ends up in logs."""
@@ -156,6 +159,10 @@ class CurrentJob(msgspec.Struct, frozen=True):
         The result of this run is then recorded only if the job returns to this worker. Always False on SQLite.
         """
         return self._watch.is_lost()
+
+    def will_retry(self, error: BaseException) -> bool:
+        """Tell whether the job will be retried if this run fails with `error`."""
+        return not self._watch.is_cancelled and isinstance(self._policy.judge(error, self.attempt), Retry)
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the job's progress to the ledger, from any thread of the task.

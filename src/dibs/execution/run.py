@@ -6,7 +6,7 @@ import inspect
 import logging
 import os
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -20,12 +20,11 @@ from dibs.execution.lazy import DecoratedBody, find_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
 from dibs.model.message import Message, now_ms
-from dibs.model.options import ErrorKinds, Policy
+from dibs.model.options import Policy
 from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
-    Bury,
     Cancelled,
     Dead,
     Done,
@@ -125,7 +124,7 @@ class Call(msgspec.Struct, frozen=True):
             passing: exceptions to propagate, such as the user's Ctrl-C in `app.drain()`.
         """
         __tracebackhide__ = True
-        job = CurrentJob(self.message, watch)
+        job = CurrentJob(self.message, watch, self.policy)
         token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
@@ -162,7 +161,7 @@ class Call(msgspec.Struct, frozen=True):
         import asyncio  # noqa: PLC0415 -- already loaded by the running loop
 
         __tracebackhide__ = True
-        job = CurrentJob(self.message, watch)
+        job = CurrentJob(self.message, watch, self.policy)
         token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
@@ -231,7 +230,7 @@ class Call(msgspec.Struct, frozen=True):
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
                 if integration.on_failure is not None:
-                    integration.on_failure(CurrentJob(self.message, watch), error)
+                    integration.on_failure(CurrentJob(self.message, watch, self.policy), error)
         return outcome
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:
@@ -244,16 +243,10 @@ class Call(msgspec.Struct, frozen=True):
     def judge(self, error: BaseException, run: Run | None = None) -> Outcome:
         """Decide between a retry and a dead letter after an exception."""
         policy, message = self.policy, self.message
-        parts = list(_parts(error))
-        text = _describe(error)
-        if any(isinstance(part, (Bury, policy.bury_on)) for part in parts):
-            return Dead("buried", text, run=run)
-        asked_for = next((part for part in parts if isinstance(part, Retry)), None)
-        is_wanted = asked_for is not None or policy.retry_on is None or _is_all(error, policy.retry_on)
-        if not is_wanted or message.attempt > policy.retries:
-            return Dead("failed", text, run=run)
-        asked = None if asked_for is None else asked_for.delay
-        delay = policy.backoff.delay_after(message.attempt) if asked is None else asked
+        verdict, text = policy.judge(error, message.attempt), _describe(error)
+        if not isinstance(verdict, Retry):
+            return Dead(verdict, text, run=run)
+        delay = policy.backoff.delay_after(message.attempt) if verdict.delay is None else verdict.delay
         return RetryIn(delay, message.after_failure(text), run)
 
     def judge_overtime(self) -> Outcome:
@@ -269,21 +262,6 @@ def overtime_text(timeout: float) -> str:
 def _over(watch: Watch, started: int) -> Run:
     """Return the record of a run that has just ended."""
     return Run(started, now_ms(), watch.lines())
-
-
-def _parts(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and, for a group, all exceptions in it."""
-    yield error
-    if isinstance(error, BaseExceptionGroup):
-        for one in error.exceptions:
-            yield from _parts(one)
-
-
-def _is_all(error: BaseException, kinds: ErrorKinds) -> bool:
-    """Tell whether an error is of these kinds, or a group of nothing else."""
-    if isinstance(error, kinds):
-        return True
-    return isinstance(error, BaseExceptionGroup) and all(_is_all(one, kinds) for one in error.exceptions)
 
 
 def _describe(error: BaseException) -> str:

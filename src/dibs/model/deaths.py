@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from dibs.model.codec import ENCODER
 from dibs.model.headers import ON_DEAD, user_headers
-from dibs.model.message import Message, enqueue_time, new_id, now_ms
+from dibs.model.message import Message, enqueue_time, new_id, now_ms, to_datetime
 from dibs.model.raised import error_class
 from dibs.outcome import Dead
 
@@ -36,6 +36,8 @@ class DeadJob(msgspec.Struct, frozen=True, kw_only=True):
     headers: dict[str, Any] = {}
     #: None if another program sent the message without a time.
     enqueued_at: dt.datetime | None = None
+    #: The start of the run in which the job died; None if there was none, or its worker died too.
+    started_at: dt.datetime | None = None
     died_at: dt.datetime = msgspec.field(default_factory=lambda: dt.datetime.fromtimestamp(now_ms() / 1000, dt.UTC))
 
     def __repr__(self) -> str:
@@ -56,6 +58,8 @@ class DeathHandler(msgspec.Struct, frozen=True):
     expires_ms: int | None
     #: It belongs to an integration, whose `on_failure` has already seen the deaths by an exception.
     is_integration: bool
+    #: Its job goes to the dead job's queue.
+    is_in_same_queue: bool
 
 
 def with_follow_ups(dead: Dead, message: Message, handlers: Sequence[DeathHandler]) -> Dead:
@@ -78,10 +82,10 @@ def _follow_up(dead: Dead, message: Message, handler: DeathHandler) -> Message:
         tags=message.tags,
         headers=user_headers(message.headers),
         enqueued_at=enqueue_time(message),
+        started_at=None if dead.run is None else to_datetime(dead.run.started),
     )
-    # Users do not choose a queue for an integration. The dead job's queue has a worker, but a queue of other
-    # programs' messages may also have their consumers.
-    stays_in_queue = handler.is_integration and message.task is not None and "type" not in message.properties
+    # A queue of other programs' messages may also have their consumers.
+    stays_in_queue = handler.is_in_same_queue and message.task is not None and "type" not in message.properties
     now = now_ms()
     return replace(
         handler.template,

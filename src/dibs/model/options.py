@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import datetime as dt
 import math
-from collections.abc import Mapping
-from typing import Any, TypedDict
+from collections.abc import Iterator, Mapping
+from typing import Any, Literal, TypedDict
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
-from dibs.outcome import JobTimeout
+from dibs.outcome import Bury, JobTimeout, Retry
 from dibs.text import habits
 from dibs.text.spelling import did_you_mean
 
@@ -85,6 +85,18 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
             limit = distance / 1000
             policy = replace(policy, backoff=replace(self.backoff, first=min(self.backoff.first, limit), limit=limit))
         return policy
+
+    def judge(self, error: BaseException, attempt: int) -> Retry | Literal["buried", "failed"]:
+        """Return the retry that follows an exception in this attempt, or the reason for the job's death."""
+        parts = list(_parts(error))
+        if any(isinstance(part, (Bury, self.bury_on)) for part in parts):
+            return "buried"
+        if attempt > self.retries:
+            return "failed"
+        for part in parts:
+            if isinstance(part, Retry):
+                return part
+        return Retry() if self.retry_on is None or _is_all(error, self.retry_on) else "failed"
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
@@ -164,6 +176,21 @@ def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:
         raise TypeError(f"A task got an unexpected keyword argument {unknown[0]!r}.{advice}")
     policy = {name: value for name, value in given.items() if name in Policy.__struct_fields__}
     return Options(**{name: value for name, value in given.items() if name not in policy}), Policy(**policy)
+
+
+def _parts(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and, for a group, all exceptions in it."""
+    yield error
+    if isinstance(error, BaseExceptionGroup):
+        for one in error.exceptions:
+            yield from _parts(one)
+
+
+def _is_all(error: BaseException, kinds: ErrorKinds) -> bool:
+    """Tell whether an error is of these kinds, or a group of nothing else."""
+    if isinstance(error, kinds):
+        return True
+    return isinstance(error, BaseExceptionGroup) and all(_is_all(one, kinds) for one in error.exceptions)
 
 
 def _moment(name: str, value: float | dt.timedelta | dt.datetime | None, now: int) -> int | None:
