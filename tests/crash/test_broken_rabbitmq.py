@@ -352,7 +352,7 @@ def test_what_an_operator_deletes_is_made_again(stage: Stage, rabbit_node: Node)
 
     with operator(rabbit_node) as channel:
         channel.queue_delete(queue)
-        until(lambda: "the queue was deleted" in worker.log)
+        until(lambda: "A queue was deleted while it was consumed from" in worker.log)
         stage.enqueue("work", "after the queue")
         assert_done(stage, {"running", "after the queue", "delayed"})
 

@@ -221,7 +221,8 @@ class Subscription:
             elif self._is_cancelled:
                 self._drop_session()
                 self._background.begin(_close_when_empty(session))
-                raise BrokerUnavailable("the server cancelled the consumer: the queue was deleted, or its node died")
+                _log.warning("A queue was deleted while it was consumed from, or its node died. queue=%s", self.queue)
+                raise BrokerUnavailable("the server cancelled the consumer")
             elif (more := self._wanted - sum(self._consumers.values())) > 0:
                 await self._subscribe(channel, arrivals, more)
             elif (flushed := self._flushed) is not None:
