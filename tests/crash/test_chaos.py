@@ -125,6 +125,42 @@ def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
     assert list(directory.iterdir()) == []
 
 
+#: Runs chaos, and enqueues a job after each of the first `sys.argv[1]` stops of its workers.
+WITH_LATE_JOBS = """
+import sys
+from dibs.chaos import scenario, tasks
+from dibs.chaos.plan import Plan
+
+late = [tasks.work.prepare(0.0) for _ in range(int(sys.argv[1]))]
+
+class Crew(scenario.Crew):
+    def end(self):
+        super().end()
+        if late:
+            tasks.app.enqueue_many([late.pop()])
+            while not any(info.ready for info in tasks.app.broker.queues([tasks.PLAIN])):
+                pass
+
+scenario.Crew = Crew
+sys.exit(scenario.run_chaos(scenario.Options(plan=Plan(seed=7, jobs=5, seconds=5), url=sys.argv[2])))
+"""
+
+
+@pytest.mark.parametrize(("late", "code", "verdict"), [(1, 0, "Nothing was lost"), (9, 4, "BROKEN: left over.")])
+def test_a_late_duplicate_is_left_over_only_if_workers_cannot_empty_the_queue(
+    rabbit_node, tmp_path, late, code, verdict
+):
+    ran = subprocess.run(
+        [sys.executable, "-c", WITH_LATE_JOBS, str(late), rabbit_node.url],
+        env={**os.environ, "TMPDIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert (ran.returncode, verdict in ran.stdout) == (code, True), ran.stdout + ran.stderr
+
+
 def assert_limits_held(report):
     limits = report["limits"]
     assert (report["lost"], limits["overlaps"], limits["missed_calls"], limits["blocked_keys"]) == ([], [], [], [])

@@ -202,6 +202,7 @@ class Crew:
         deadline = time.monotonic() + _END_PATIENCE
         for post in self.workers:
             process = self._living.pop(post)
+            self._told.discard(post)
             code = process.wait(deadline - time.monotonic())
             if code is None:
                 process.kill()

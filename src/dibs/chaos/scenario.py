@@ -49,6 +49,8 @@ _SAY_EVERY, _COUNT_EVERY = 5.0, 1.0
 _DRAW_EVERY = 0.2
 #: Seconds in which a server's count may lag behind what the workers have done.
 _COUNT_PATIENCE = 10.0
+#: How often the workers restart for late messages, and the least seconds that they then run: longer than any delay.
+_RESTARTS, _SHORTEST_RESTART = 2, 5.0
 #: Dead letters asked for at a time.
 _PAGE = 500
 #: Seconds that the workers get to come up.
@@ -149,16 +151,14 @@ class _Trial:
         try:
             self._start()
             self._make_faults()
-            self._drain()
-            is_whole = True
+            self._finish()
         except Interrupted:
-            is_whole = False
-        self._say(
-            "Stopping all processes."
-            if is_whole
-            else "Interrupted: stopping all processes. Unfinished jobs do not count as lost."
-        )
-        return self._close(is_whole=is_whole)
+            self._say("Interrupted: stopping all processes. Unfinished jobs do not count as lost.")
+            self._crew.end()
+            self._server.mend()
+            self._count()
+            return self._close(is_whole=False)
+        return self._close(is_whole=True)
 
     def leave(self) -> None:
         """Leave no process behind, nor a broker that is down, nor a directory that nobody needs."""
@@ -231,10 +231,30 @@ class _Trial:
                 self._wrecker.strike(fault)
         self._look_until(self._begin + self._plan.seconds)
 
-    def _drain(self) -> None:
-        """Wait until every job is accounted for, or nothing has come for as long as patience goes."""
+    def _finish(self) -> None:
+        """Wait for the remaining jobs, stop the workers, and count the messages that are left.
+
+        RabbitMQ counts neither delayed nor unacknowledged messages. A duplicate or an unconfirmed job, which
+        nothing waits for, can therefore appear after the workers have stopped.
+        """
         self._say("No more faults; waiting for the remaining jobs.")
         self._ticks.stop()
+        for restart in range(1 + _RESTARTS):
+            if restart:
+                self._say(f"Starting the workers again for messages that appeared late: {self._left}.")
+                self._crew.start_workers()
+                self._look_until(time.monotonic() + _SHORTEST_RESTART)
+            is_drained = self._drain()
+            self._say("Stopping all processes.")
+            self._crew.end()
+            self._server.mend()
+            if not self._plan.limits:  # without a worker, RabbitMQ's count of limited jobs is an estimate
+                self._count()
+            if not (is_drained and self._left) or app.broker.capabilities.counts_held:
+                return
+
+    def _drain(self) -> bool:
+        """Wait until every job is accounted for. Return False if there was no progress within the patience."""
         seen, deadline = -1, 0.0
         while not self._is_drained():
             self._look()
@@ -243,7 +263,8 @@ class _Trial:
             if time.monotonic() > deadline:
                 self._say(f"No progress for {self._options.patience:g} s.")
                 self._ticks.collect()  # a busy worker may have prevented every count
-                return
+                return False
+        return True
 
     def _is_drained(self) -> bool:
         if self._crew.is_producing or self._crew.is_busy(self._account):
@@ -259,12 +280,8 @@ class _Trial:
         return not check.open_calls(self._dead) and self._probes.run()
 
     def _close(self, *, is_whole: bool) -> int:
-        """End all processes, look a last time, clean up and report."""
-        self._crew.end()
-        self._server.mend()
+        """Clean up and report, after all processes have ended."""
         deadline = time.monotonic() + (_COUNT_PATIENCE if is_whole else 0.0)
-        if not (is_whole and self._plan.limits):  # without a worker, RabbitMQ's count of limited jobs is an estimate
-            self._count()
         while self._left != 0 and time.monotonic() < deadline:  # a server's count may lag behind
             time.sleep(_LOOK_EVERY)
             self._count()
