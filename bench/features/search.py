@@ -7,7 +7,7 @@ import statistics
 import sys
 import tempfile
 import timeit
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 
 from dibs import Dibs
@@ -29,18 +29,22 @@ def invoice(order_id: int, tenant: int) -> None:
 def main() -> None:
     """Print the median time of each search at both sizes."""
     small, large = (10_000, 100_000) if "--quick" in sys.argv else (100_000, 1_000_000)
-    medians: dict[str, list[float]] = {name: [] for name in _SEARCHES}
-    with tempfile.TemporaryDirectory() as folder, closing(Dibs(f"sqlite:///{folder}/dibs.db")) as app:
-        task = app.task(name="invoice", tags=("order_id", "tenant"))(invoice)
-        for end in range(_BATCH, large + 1, _BATCH):
-            app.enqueue_many(task.prepare(number, number % 10) for number in range(end - _BATCH, end))
-            if end in {small, large}:
-                for name, filters in _SEARCHES.items():
-                    times = timeit.repeat(partial(app.jobs, **filters), number=1, repeat=21)
-                    medians[name].append(1000 * statistics.median(times))
     print(f"{small:,} and {large:,} jobs. Target: 50 ms, and a ratio of at most 2.")
-    for name, (first, second) in medians.items():
-        print(f"{name:20} {first:6.2f} ms {second:6.2f} ms   ratio {second / first:.1f}")
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        apps = [stack.enter_context(closing(_fill(folder, size))) for size in (small, large)]
+        for name, filters in _SEARCHES.items():
+            # The sizes take turns, because a shared machine changes its speed.
+            rounds = [[timeit.timeit(partial(app.jobs, **filters), number=1) for app in apps] for _ in range(51)]
+            first, second = (1000 * statistics.median(times) for times in zip(*rounds, strict=True))
+            print(f"{name:20} {first:6.2f} ms {second:6.2f} ms   ratio {second / first:.1f}")
+
+
+def _fill(folder: str, size: int) -> Dibs:
+    app = Dibs(f"sqlite:///{folder}/{size}.db")
+    task = app.task(name="invoice", tags=("order_id", "tenant"))(invoice)
+    for first in range(0, size, _BATCH):
+        app.enqueue_many(task.prepare(number, number % 10) for number in range(first, first + _BATCH))
+    return app
 
 
 if __name__ == "__main__":
