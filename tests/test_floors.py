@@ -39,23 +39,23 @@ FLOORS = {
     "dibs.task": 3,
     "dibs.execution": 4,
     "dibs.moving": 4,
-    "dibs.app": 4,
     "dibs.embedded": 4,
-    "dibs.otel": 4,
-    "dibs.sentry": 4,
-    "dibs.worker": 5,
-    "dibs.trial": 5,
-    "dibs.testing": 5,
-    "dibs.pytest_plugin": 6,
-    "dibs.dashboard": 6,
-    "dibs.demo": 6,
-    "dibs.top": 6,
-    "dibs.chaos": 6,
-    "dibs.doctor": 6,
-    "dibs.cli": 7,
-    "dibs.__main__": 7,
-    "dibs": 7,
-    "dibs.django": 8,
+    "dibs.app": 5,
+    "dibs.otel": 6,
+    "dibs.sentry": 6,
+    "dibs.worker": 6,
+    "dibs.trial": 6,
+    "dibs.testing": 6,
+    "dibs.pytest_plugin": 7,
+    "dibs.dashboard": 7,
+    "dibs.demo": 7,
+    "dibs.top": 7,
+    "dibs.chaos": 7,
+    "dibs.doctor": 7,
+    "dibs.cli": 8,
+    "dibs.__main__": 8,
+    "dibs": 8,
+    "dibs.django": 9,
 }
 #: The layers of the RabbitMQ broker, lowest first.
 RABBITMQ_LAYERS = ("amqp", "ledger", "queues", "gate", "schedules", "admin", "broker")
@@ -206,7 +206,6 @@ def test_there_is_no_cycle() -> None:
         # A package's __init__ runs before its modules and imports them: that is no cycle of theirs.
         if not found.is_for_types and not belongs_to(found.importer, found.imported):
             graph.setdefault(found.importer, set()).add(found.imported)
-    # app.py imports drain.py when it is first asked to drain, and drain.py knows the app's type only.
 
     try:
         tuple(TopologicalSorter(graph).static_order())

@@ -14,7 +14,7 @@ from dibs.cli.main import main
 
 PRELOADED = [
     "app",
-    "execution.loading",
+    "worker.loading",
     "functions.function",
     "brokers.sqlite.broker",
     "brokers.sqlite.ledger",

@@ -10,7 +10,7 @@ import pytest
 
 import dibs
 from dibs import AppNotFound, BadArguments, Dibs
-from dibs.execution.loading import load_app
+from dibs.worker.loading import load_app
 
 SOURCE = """\
 from dibs import Dibs

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dibs.errors import AppNotFound
-from dibs.execution.loading import load_app
+from dibs.worker.loading import load_app
 
 TASKS = "from dibs import Dibs\napp = Dibs()\n@app.task\ndef work() -> None: ...\n"
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from dibs.errors import AppNotFound
-from dibs.execution.loading import load_app
 from dibs.outcome import ERROR_BYTES
+from dibs.worker.loading import load_app
 
 
 @pytest.fixture

@@ -91,7 +91,7 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
     import logging  # noqa: PLC0415
 
     from dibs.app import Dibs  # noqa: PLC0415
-    from dibs.execution.loading import load_app  # noqa: PLC0415
+    from dibs.worker.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()

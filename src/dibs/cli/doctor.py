@@ -145,7 +145,7 @@ def _examine(options: argparse.Namespace) -> Scene:
     from dibs.brokers import connect  # noqa: PLC0415
     from dibs.doctor.scene import gather  # noqa: PLC0415
     from dibs.errors import BrokerError  # noqa: PLC0415
-    from dibs.execution.loading import load_app  # noqa: PLC0415
+    from dibs.worker.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings
     app = load_app(options.app) if options.app else Dibs()

@@ -147,7 +147,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
     from contextlib import ExitStack, closing  # noqa: PLC0415
 
     from dibs.brokers import connect  # noqa: PLC0415
-    from dibs.execution.loading import load_app  # noqa: PLC0415
+    from dibs.worker.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else None

@@ -92,6 +92,6 @@ def may_start_worker() -> bool:
                 f"The worker imports {script} to find the app, which runs line {line} again. "
                 'Move it under `if __name__ == "__main__":`.'
             )
-        if frame.f_globals.get("__name__") == "dibs.execution.loading":
+        if frame.f_globals.get("__name__") == "dibs.worker.loading":
             return False
     return script is None and _import_name("__main__") != "dibs.worker.main"

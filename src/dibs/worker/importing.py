@@ -12,10 +12,10 @@ from contextlib import suppress
 from dibs.app import Dibs
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
-from dibs.execution.loading import load_app
 from dibs.model.url import parse
 from dibs.worker.frames import Setup
 from dibs.worker.line import SupervisorLine
+from dibs.worker.loading import load_app
 
 #: The thread that imports. A coroutine enqueues on another one.
 _MAIN_THREAD = threading.get_ident()
