@@ -76,9 +76,10 @@ class Probe:
         return pending
 
     async def _wait(self, connection: Connection, name: str, pending: asyncio.Task[Any], patience: float) -> Any:
-        await asyncio.wait([pending], timeout=patience)
+        await asyncio.wait([pending], timeout=patience * 3 / 4)
         if not pending.done():
             await (await Channel.open(connection)).close()  # as many round trips as the request takes
+            await asyncio.wait([pending], timeout=patience / 4)  # after a stall of the server, a queue answers last
         if not pending.done():
             self._silent[name] = pending, time.monotonic() + _REST
             raise _silence(name)
