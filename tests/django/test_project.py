@@ -161,3 +161,25 @@ def test_the_dashboard_acts_on_another_backend_in_the_file_of_atomic_requests(pr
     """)
 
     assert found == "/accounts/login/?next=/a/b/ /a/b/?did=pause&n=1 [True]"
+
+
+@pytest.mark.parametrize("runner", ["pytest", "unittest"])
+def test_a_runner_that_does_not_know_django_never_touches_the_real_queue(project, runner):
+    project.env = {"DJANGO_SETTINGS_MODULE": "mysite.settings", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    project.append(
+        "test_plain.py",
+        """
+        import django, unittest
+        django.setup()
+        from shop.tasks import app, double
+        double.enqueue(1)
+
+        class Tests(unittest.TestCase):
+            def test_drain(self):
+                double.enqueue(2)
+                assert len(app.drain()) == 2
+        """,
+    )
+
+    assert project.start("-m", runner, "test_plain.py", cwd=project.directory).wait(4 * PATIENCE) == 0
+    assert not (project.directory / "dibs.db").exists()

@@ -155,12 +155,23 @@ def project_directory() -> Path:
 
 
 def is_test_run() -> bool:
-    """Tell whether this process runs Django tests, or is about to.
+    """Tell whether this process runs tests, or is about to.
 
     `mail.outbox` does not prove that: the in-memory mail backend creates it on a staging server too.
     """
     return (
         hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
-        or "pytest_django.plugin" in sys.modules
+        or _is_test_runner()
         or (sys.argv[1:2] == ["test"] and sys.argv[0].endswith(("manage.py", "django-admin", "django/__main__.py")))
     )
+
+
+def _is_test_runner() -> bool:
+    """Tell whether this process is pytest or `python -m unittest`.
+
+    Production code may import pytest, and a server that a test starts inherits its variables, so both must hold.
+    """
+    if "pytest" in sys.modules and ("PYTEST_VERSION" in os.environ or "PYTEST_CURRENT_TEST" in os.environ):
+        return True
+    main = getattr(sys.modules.get("__main__"), "__spec__", None)
+    return "pytest_django.plugin" in sys.modules or (main is not None and main.name == "unittest.__main__")

@@ -1,4 +1,4 @@
-"""The test project inside this process. It is not a Django test run, so it uses the configured broker."""
+"""The test project inside this process. It does not notice pytest, so it uses the configured broker."""
 
 import sys
 from contextlib import ExitStack, closing
@@ -9,9 +9,10 @@ from django.conf import settings
 from django.tasks.signals import task_finished
 from django.test import override_settings
 
-from dibs.django import get_app
+from dibs.django import config, get_app
 from tests.django.conftest import SOURCE
 
+config._is_test_runner = lambda: False
 sys.path.append(str(SOURCE))
 BACKEND = {"BACKEND": "dibs.django.DibsBackend"}
 settings.configure(
