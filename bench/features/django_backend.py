@@ -34,9 +34,10 @@ def work(number, last):
 def query(number, last):
     if number % 10 == 9:
         connection.cursor().execute("SELECT 1")
-    if number in (last // 5, last):
-        pages = sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in (os.getpid(), os.getppid()))
-        print("figure", pages * os.sysconf("SC_PAGESIZE") / 2**20)
+    if (number + 1) % ((last + 1) // 10) == 0:
+        for pid in (os.getpid(), os.getppid()):
+            pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+            print("figure", pages * os.sysconf("SC_PAGESIZE") / 2**20)
         print("figure", sum(file.resolve().name == "site.db" for file in Path("/proc/self/fd").iterdir()))
 
 def fill(count):
@@ -79,9 +80,10 @@ def main() -> None:
     rates = [(enqueue, count / (last - first)) for enqueue, first, last in figures]
     for name, target, ours, theirs in zip(("enqueue", "drain"), (1, 10), *rates, strict=True):
         print(f"{name}: {ours:,.0f}/s against {theirs:,.0f}/s, {ours / theirs:.1f} times (target {target})")
-    early, early_open, late, late_open = measure(python, *DIBS, f"flood({many})")
-    print(f"memory after {many // 5:,} and {many:,} jobs: {early:.1f} and {late:.1f} MB (target: flat)")
-    print(f"database connections: {early_open:.0f} and {late_open:.0f} (target: flat)")
+    samples = measure(python, *DIBS, f"flood({many})")
+    print(f"after every {many // 10:,} of {many:,} jobs (target: flat)")
+    for index, name in enumerate(("executor, MB", "supervisor, MB", "database connections")):
+        print(f"{name}:", *(f"{sample:.3g}" for sample in samples[index::3]))
 
 
 if __name__ == "__main__":
