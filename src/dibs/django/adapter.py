@@ -22,7 +22,7 @@ from dibs.django.config import main_queue
 from dibs.django.discovery import import_by_name
 from dibs.django.options import options_of
 from dibs.django.results import BadReturnValue, new_result, read_result, task_error, update
-from dibs.django.runs import CURRENT_RUN, TaskRun, is_reported
+from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
 
 #: The options for which dibs must know the function's parameters.
 _NEED_SIGNATURE = {"tags", "unique", "limit"}
@@ -40,9 +40,15 @@ class TasksApp(DjangoApp):
         self._registering = threading.Lock()
         self._sender: type | None = None
         self.around(self._run)
-        self.on_dead(name="dibs.django.task_finished", priority=9, retries=0, timeout=None, expires=None, keep=0)(
-            self._report_death
-        )
+        self.on_dead(
+            name="dibs.django.task_finished",
+            same_queue=True,
+            priority=9,
+            retries=0,
+            timeout=None,
+            expires=None,
+            keep=0,
+        )(self._report_death)
 
     def reconfigure(self) -> None:
         """See `DjangoApp.reconfigure`."""
@@ -79,7 +85,12 @@ class TasksApp(DjangoApp):
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module, or that is declared for another backend."""
-        found = import_by_name(name)
+        try:
+            found = import_by_name(name)
+        except BaseException as error:
+            if IMPORT_NOTE not in getattr(error, "__notes__", ()):
+                error.add_note(IMPORT_NOTE)
+            raise
         if found is None:  # a module outside the installed apps counts if the project has imported it
             module, _, attribute = name.rpartition(".")
             found = getattr(sys.modules.get(module), "__dict__", {}).get(attribute)
@@ -109,7 +120,7 @@ class TasksApp(DjangoApp):
         if is_reported(dead) or (task := self.django_task(dead.task)) is None:
             return
         result = new_result(
-            restore_task(task, self.alias, dead.queue, dead.headers), dead.id, dead.enqueued_at, [], {}
+            restore_task(task, self.alias, dead.queue, dead.headers), dead.id, dead.enqueued_at, None, None
         )
         with suppress(DibsError):  # there may be no ledger
             result = read_result(task, self.alias, self.job(dead.id).info())

@@ -16,7 +16,7 @@ from django.db import connections
 from msgspec.structs import force_setattr
 
 from dibs import Dibs, DibsError, Job, Prepared, Task
-from dibs.django.config import MEMORY, is_test_run, read_config, settings_module
+from dibs.django.config import MEMORY, is_dibs, is_test_run, read_config, settings_module
 from dibs.django.connections import ConnectionScope
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
@@ -50,6 +50,11 @@ class DjangoApp(Dibs):
         """Declare queues for tasks, unless the project has declared them."""
         for name in set(names) - self.queue_names:
             self.queue(name, type="quorum")
+
+    def is_foreign(self, queue: str) -> bool:
+        """Tell whether a queue is another alias's. On SQLite, an app without a namespace sees those too."""
+        namespace, dot, _ = queue.partition(".")
+        return bool(dot) and queue not in self.queue_names and namespace != self.alias and is_dibs(namespace)
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module."""

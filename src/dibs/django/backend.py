@@ -21,7 +21,6 @@ from dibs import BadArguments, BadName, Job, JobInfo, Prepared, ResultError, Unk
 from dibs.django.adapter import TasksApp
 from dibs.django.calls import aware, bound_keywords, copy_task, job_options, round_trip
 from dibs.django.checks import check_backend
-from dibs.django.config import is_dibs
 from dibs.django.registry import app_for
 from dibs.django.results import Result, new_result, read_result, update
 from dibs.django.runs import CURRENT_RUN
@@ -121,14 +120,9 @@ class DibsBackend(BaseTaskBackend):
             info = _read_record(self._app.job(job_id))
         except (UnknownJob, BadName):
             raise TaskResultDoesNotExist(result_id) from None
-        if self._is_foreign(info.queue) or (task := self._app.django_task(info.task)) is None:
+        if self._app.is_foreign(info.queue) or (task := self._app.django_task(info.task)) is None:
             raise TaskResultDoesNotExist(result_id)
         return read_result(task, self.alias, info)
-
-    def _is_foreign(self, queue: str) -> bool:
-        """Tell whether a queue is another alias's. On SQLite, an app without a namespace sees those too."""
-        namespace, dot, _ = queue.partition(".")
-        return bool(dot) and queue not in self._app.queue_names and namespace != self.alias and is_dibs(namespace)
 
     async def aget_result(self, result_id: object) -> Any:
         """Call `get_result` without blocking the event loop."""

@@ -71,9 +71,9 @@ def update(result: Result, **fields: Any) -> None:
 
 
 def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
-    """Return the result that a record describes."""
+    """Return the result that a record describes. Arguments that it does not keep are None."""
     task = restore_task(declared, alias, info.queue, info.headers)
-    arguments = restore_arguments(*_read_body(info.body), info.headers)
+    arguments = (None, None) if info.body is None else restore_arguments(*_read_body(info.body), info.headers)
     result = new_result(task, info.id, info.enqueued_at, *arguments)
     runs = [(run.worker, run.started_at) for run in info.runs]
     if info.status == "running":
@@ -95,9 +95,9 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     return result
 
 
-def _read_body(body: bytes | None) -> tuple[list[Any], dict[str, Any]]:
+def _read_body(body: bytes) -> tuple[list[Any], dict[str, Any]]:
     with suppress(ValueError, TypeError, AttributeError):  # another program sent an unreadable job
-        call = json.loads(body or b"{}")
+        call = json.loads(body)
         return list(call.get("args", ())), dict(call.get("kwargs", {}))
     return [], {}
 

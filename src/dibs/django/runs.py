@@ -4,10 +4,9 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from importlib import import_module
@@ -18,7 +17,7 @@ from django.tasks import Task, TaskContext, TaskResultStatus
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 
-from dibs import Bury, CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, Retry, RunInfo
+from dibs import CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
 from dibs.django.application import DjangoApp
 from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip
 from dibs.django.results import BadReturnValue, new_result, read_errors, task_error, update
@@ -28,8 +27,8 @@ CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=
 
 #: A run cannot tell what follows these, so their deaths are reported afterwards.
 _UNJUDGED = (JobTimeout, asyncio.CancelledError, KeyboardInterrupt)
-#: The last line of a death that has an exception, but not from this run.
-_WITHOUT_RUN = re.compile(r"(before it could be retried|Raised by the find_task hook \S+)\.$", re.MULTILINE)
+#: The note on an import error that fails a job before any hook runs.
+IMPORT_NOTE = "The task did not start, because its module cannot be imported."
 
 
 class TaskRun:
@@ -96,7 +95,7 @@ class TaskRun:
         if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
             error = JobCancelled("The job was cancelled.")
         if error is not None:
-            if not self._is_final(error):
+            if type(error) in _UNJUDGED or self._job.will_retry(error):
                 return
             self.result.errors.append(task_error(_path(type(error)), "".join(traceback.format_exception(error))))
         status = TaskResultStatus.SUCCESSFUL if error is None else TaskResultStatus.FAILED
@@ -106,34 +105,15 @@ class TaskRun:
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await sync_to_async(self.__exit__)(kind, error, trace)  # receivers may use the ORM
 
-    def _is_final(self, error: BaseException) -> bool:
-        """Tell whether no retry follows, by the rules of `TaskOptions`."""
-        if type(error) in _UNJUDGED:
-            return False
-        policy, parts = self._app.tasks[self.task.module_path].policy, list(_leaves(error))
-        buried = (Bury, JobCancelled, policy.bury_on)
-        if self._job.attempt > policy.retries or any(isinstance(part, buried) for part in (error, *parts)):
-            return True
-        if policy.retry_on is None or any(isinstance(part, Retry) for part in parts):
-            return False
-        return not isinstance(error, policy.retry_on) and not all(isinstance(part, policy.retry_on) for part in parts)
-
 
 def is_reported(dead: DeadJob) -> bool:
     """Tell whether the job's last run has sent `task_finished`."""
     return (
         dead.reason in {"failed", "buried"}
         and dead.error_class not in (None, *map(_path, _UNJUDGED))
-        and not _WITHOUT_RUN.search(dead.error)
+        and dead.started_at is not None
+        and IMPORT_NOTE not in dead.error
     )
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for member in error.exceptions:
-            yield from _leaves(member)
-    else:
-        yield error
 
 
 def _path(kind: type) -> str:

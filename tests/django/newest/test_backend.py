@@ -82,6 +82,24 @@ def test_task_finished_follows_the_retry_options(configure, finished, name):
     assert (result.attempts, len(finished)) == (2 if name in {"index", "retry"} else 1, 1)
 
 
+def test_task_finished_follows_the_retries_of_a_call(configure, finished):
+    app = configure()
+    default_task_backend.validate_task(tasks.throw)
+    for retries in (0, 3):
+        finished.clear()
+        app.tasks[tasks.throw.module_path].using(retries=retries).enqueue("index")
+        app.drain()
+
+        assert finished == [("FAILED", IndexError)]
+
+
+def test_discarded_arguments_do_not_look_like_a_call_without_any(configure):
+    configure()
+    large, empty = (tasks.echo.get_result(finish(tasks.echo.enqueue(*args)).id) for args in (["x" * 20_000], []))
+
+    assert (large.args, large.kwargs, empty.args, empty.kwargs) == (None, None, [], {})
+
+
 def test_a_return_value_is_never_silently_lost(app):
     wrong, large = finish(tasks.give.enqueue("date")), finish(tasks.give.enqueue("large"))
 

@@ -134,3 +134,25 @@ def test_a_job_in_the_shared_file_survives_a_crash_right_after_the_commit(projec
     """)
 
     assert "finished echo SUCCESSFUL" in project.manage("dibs", "worker", "--burst", "-p", "1")
+
+
+def test_a_worker_of_one_queue_reports_the_deaths_in_it(configure, project):
+    project.configure("backend['QUEUES'] = ['default', 'mail']")
+    configure(url=f"sqlite:///{project.directory}/dibs.db")
+    tasks.expire.using(queue_name="mail").enqueue()
+
+    assert "finished expire FAILED" in project.manage("dibs", "worker", "-q", "mail", "--burst", "-p", "1")
+
+
+def test_a_star_adds_the_undeclared_queues_of_this_backend(configure, project):
+    project.configure("backend['QUEUES'] = []\nTASKS['other'] = backend")
+    app = configure(queues=[], url=f"sqlite:///{project.directory}/dibs.db")
+    places = [("default", "default"), ("default", "x"), ("other", "x")]
+    results = [tasks.echo.using(backend=alias, queue_name=queue).enqueue(1) for alias, queue in places]
+    app.queue("plain")
+    plain = app.job(app.send("plain", b""))
+
+    project.manage("dibs", "worker", "-q", "*", "--burst", "-p", "1")
+
+    assert [each.refresh() or each.status for each in results] == ["SUCCESSFUL", "SUCCESSFUL", "READY"]
+    assert plain.status() == "ready"

@@ -9,13 +9,16 @@ import re
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
+from dibs import Dibs, DibsError
 from dibs.django.application import DjangoApp
 from dibs.django.config import is_dibs, is_test_run, project_directory, settings_module
 from dibs.django.registry import app_for
@@ -64,6 +67,9 @@ class Command(BaseCommand):
             return
         app = _find_app(options["backend"])
         words, worker = list(args), _worker_options(args[1:] if args[0] == "worker" else ())
+        if "*" in worker.queue:
+            words = ["worker", *worker.others, *["--reload"] * worker.reload]
+            worker.queue = [name for name in worker.queue if name != "*"] + _undeclared_queues(app)
         if words[0] == "worker" and options["verbosity"] > 1:
             words.insert(1, "--verbose")
         if words[0] == "enqueue":
@@ -125,7 +131,23 @@ def _worker_options(words: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="dibs worker", usage=argparse.SUPPRESS, add_help=False)
     parser.add_argument("-q", "--queue", action="append", default=[])
     parser.add_argument("--reload", action="store_true")
-    return parser.parse_known_args(words)[0]
+    options, others = parser.parse_known_args(words)
+    options.others = others
+    return options
+
+
+def _undeclared_queues(app: DjangoApp) -> list[str]:
+    """Return the queues that only `using(queue_name=...)` names: their newest job is of a task of this project."""
+    if app.config.queues:
+        return []
+    try:
+        # On RabbitMQ, only an app without queues takes the names from the ledger.
+        with closing(Dibs(app.url, **app.config.arguments)) as bare:
+            names = {queue.name for queue in bare.control.queues()} - app.queue_names
+            jobs = [job for name in names if not app.is_foreign(name) for job in bare.jobs(queue=name, limit=1).jobs]
+    except DibsError as error:
+        raise CommandError(f"-q '*' cannot list the queues. {error}") from None
+    return [job.queue for job in jobs if job.task in app.tasks or apps.get_containing_app_config(job.task or "")]
 
 
 def _qualify_task(words: list[str], app: DjangoApp) -> None:
