@@ -39,7 +39,8 @@ spec:
       metadata:
         serverAddress: http://prometheus.monitoring:9090
         # Seconds to drain the backlog. Its length alone says little: a thousand short jobs may take a second.
+        # Jobs that wait for a key or a limit do not count, because more workers cannot start them.
         threshold: "30"
         query: |
-          max(dibs_queue_ready{queue="default"})
+          max(dibs_queue_ready{queue="default"} - dibs_queue_blocked{queue="default"})
           / clamp_min(sum(rate(dibs_jobs_total{queue="default"}[2m])) or vector(0), 0.1)

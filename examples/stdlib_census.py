@@ -3,10 +3,10 @@
     python examples/stdlib_census.py
 
 Each file is parsed, and its lines, functions and classes are counted: first here, one file after the other, then by
-a worker with one executor, then by one with two. All three must find the same, to the last figure.
+a worker with one executor, then by one with two. All three results must be equal.
 
-Each job sends what it found as a plain message to the queue `census.figures`, from which this program collects. With
-nothing else installed the queues are a file in a temporary directory; with DIBS_URL they are where that says.
+Each job sends its counts as a plain message to the queue `census.figures`, which this program reads. The broker is
+DIBS_URL, or else a temporary SQLite file.
 """
 
 import argparse

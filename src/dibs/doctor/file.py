@@ -74,7 +74,7 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             severity="problem" if is_full else "warning",
             what=f"Only {store.free_bytes // _MIB} MiB are free on the disk of {store.path}.",
             why="On a full disk, enqueue raises an error and workers cannot store the outcomes of jobs.",
-            mend="free some space on that disk; dibs then continues by itself",
+            mend="free some space on that disk; dibs then continues without a restart",
         )
 
 
