@@ -119,3 +119,23 @@ def test_an_existing_id_or_queue_wins_over_a_tag(buried):
 def test_a_doubtful_command_changes_nothing(buried, command, code, message):
     assert message in buried.refused(*command.split(), code=code)
     assert buried.counts("mail").dead == 6
+
+
+@pytest.mark.parametrize("words", [["order=4711", "--json"], ["--json", "order=4711"]])
+def test_a_search_among_dead_letters_needs_no_command(buried, words):
+    assert [each["id"] for each in buried.ok("dead", *words).json()] == ["a"]
+
+
+def test_dead_alone_summarizes_and_a_misspelt_command_is_refused(buried):
+    assert "shop.send" in buried.ok("dead").out
+    assert "invalid choice" in buried.dibs("dead", "dorp", "order=4711").err
+
+
+@pytest.mark.parametrize("command", ["job a", "dead show a"])
+def test_the_name_of_a_header_cannot_add_a_line(shell, command):
+    with closing(shell.open()) as app:
+        app.broker.send([job("mail", id="a", task="shop.send", headers={"x\nforged": 1})])
+        with closing(app.broker.consume(["mail"], limit=1)) as consumer:
+            consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 1)])
+
+    assert r"  'x\nforged': 1" in shell.ok(*command.split()).out

@@ -47,6 +47,7 @@ T = TypeVar("T")
 
 _DESCRIPTION = """\
 List, replay or drop dead letters: jobs and messages that will not be retried.
+The default command is list, as in: dibs dead order_id=4711
 
 On RabbitMQ, only one command at a time can read the dead letters of a queue,
 and they are not counted meanwhile. Queue names come from the command line or
@@ -111,7 +112,11 @@ letter has exactly that id. Private jobs cannot be selected by their tags.
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command and its verbs to the command line."""
     parser = commands.add_parser(
-        "dead", help="list, replay or drop dead letters", description=_DESCRIPTION, epilog=_EPILOG
+        "dead",
+        help="list, replay or drop dead letters",
+        description=_DESCRIPTION,
+        epilog=_EPILOG,
+        default_command="list",
     )
     verbs = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
@@ -407,7 +412,7 @@ def _separate_ids(app: Dibs, options: argparse.Namespace) -> tuple[list[str], li
 
 
 def _missing(app: Dibs, asked: frozenset[str], found: frozenset[str]) -> frozenset[str]:
-    """Return the ids without a dead letter. On RabbitMQ, that of a merged call has its job's id."""
+    """Return the ids without a dead letter. That of a merged call has its job's id."""
     missing = asked - found
     if missing and found - asked:
         return missing - {each for each, job in app.broker.ledger.find(missing).items() if job.id in found}

@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.shown import age, count, iso, pretty, text_of
+from dibs.cli.shown import age, count, header_lines, iso, pretty, text_of
 from dibs.client.terms import format_tags
 from dibs.model.headers import user_headers
 from dibs.model.raised import gist, raised_in
@@ -74,7 +74,7 @@ def as_page(letter: DeadLetter) -> str:
         lines.append(f"{'tags:':14}{format_tags(letter.tags)}")
     for name in ("headers", "properties"):
         lines += [f"{name}:"] * bool(values[name])
-        lines += [f"  {key}: {value!r}" for key, value in values[name].items()]
+        lines += header_lines(values[name])
     lines += ["", "error:", letter.error.rstrip() or "-", "", f"body, {len(letter.message.body)} bytes:"]
     lines.append(pretty(letter.message.body))
     return visible("\n".join(lines))

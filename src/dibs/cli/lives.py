@@ -7,7 +7,7 @@ import datetime as dt
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.shown import age, clock, count, cut, iso, pretty, span, text_of
+from dibs.cli.shown import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.client.terms import format_tags
 from dibs.model.raised import gist
 from dibs.text.escaping import amount, visible
@@ -127,7 +127,7 @@ def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_
     if blockers:
         lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker))]
     if info.headers:
-        lines += ["", "headers:", *(f"  {name}: {value!r}" for name, value in info.headers.items())]
+        lines += ["", "headers:", *header_lines(info.headers)]
     if info.runs:
         lines += ["", "runs:", *(line for run in info.runs for line in _run(run))]
     if info.error:

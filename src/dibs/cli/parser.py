@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import functools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Container, Sequence
 from typing import Any, NoReturn
 
 from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
@@ -19,10 +19,12 @@ _VERBATIM = frozenset({"texts", "token", "password"})
 class Parser(argparse.ArgumentParser):
     """An `ArgumentParser` for values as people type and paste them. Its errors never show a password."""
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, *, default_command: str = "", **settings: Any) -> None:
         settings["formatter_class"] = argparse.RawDescriptionHelpFormatter
         super().__init__(**settings)
         self._may_intermix = True
+        self._default_command = default_command
+        self._commands: Container[str] = ()
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
     def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
@@ -35,10 +37,14 @@ class Parser(argparse.ArgumentParser):
     def add_subparsers(self, **settings: Any) -> Any:
         """Add commands. argparse cannot intermix those, so each command's own parser does it."""
         self._may_intermix = False
-        return super().add_subparsers(**settings)
+        commands: Any = super().add_subparsers(**settings)
+        self._commands = commands.choices
+        return commands
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Parse the words, also if an option interrupts a list of arguments."""
+        if self._default_command and self._lacks_command(args):
+            args = [self._default_command, *args]
         # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
@@ -48,6 +54,11 @@ class Parser(argparse.ArgumentParser):
             return self.parse_known_intermixed_args(args)
         finally:
             self._may_intermix = True
+
+    def _lacks_command(self, words: Sequence[str]) -> bool:
+        if any(word in self._commands or word in {"-h", "--help"} for word in words):
+            return False
+        return not words or words[0].startswith("-") or "=" in words[0]  # any other word may be a misspelt command
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and the message, and exit with 2."""

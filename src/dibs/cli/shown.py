@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import re
+from collections.abc import Mapping
 
 from dibs.text.escaping import visible
 
@@ -100,3 +101,8 @@ def pretty(body: bytes) -> str:
         return msgspec.json.format(body, indent=2).decode()  # leaves names, numbers and order as they came
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return body.decode("utf-8", "backslashreplace")
+
+
+def header_lines(headers: Mapping[str, object]) -> list[str]:
+    """Return one indented line per header, even if its name has a line break."""
+    return [f"  {name if name.isprintable() else repr(name)}: {value!r}" for name, value in headers.items()]
