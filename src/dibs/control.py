@@ -73,7 +73,8 @@ class Control:
         Args:
             ids: job ids, or lists of them.
             limit: the most letters to return; None for all.
-            after: the id of the last letter of the previous call. Requires `queue`.
+            after: the id of the last letter of the previous call. Requires `queue`. If that letter is gone, the
+                list starts again.
             filters: `queue`, `task`, `tags` and `reason` as in `app.jobs`. `older` and `newer` (or `since`) refer to
                 the time of death, and take an aware datetime or an age as seconds or a timedelta.
 
@@ -193,6 +194,8 @@ def _select_strictly(ids: Collection[str | Iterable[str]], filters: DeadFilters,
     for name, value in filters.items():
         if value is None or (name in {"queue", "task", "tags"} and not value):
             raise BadOption(f"{name}={value!r}: a filter must have a value. Nothing was changed.")
+    if not ids and (selection.reason == "" or any(not (tag.text or tag.is_prefix) for tag in selection.tags)):
+        raise BadOption("The filter on the reason or a tag is empty. Pass a value or job ids. Nothing was changed.")
     if not (ids or filters.keys() - {"status"} or is_all is True):
         wanted = "a filter other than status" if filters else "a filter"
         raise BadOption(f"Pass job ids or {wanted}, or all=True for every dead letter. Nothing was changed.")

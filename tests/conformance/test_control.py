@@ -51,6 +51,7 @@ def test_replay_and_drop_change_only_the_selected_letters(app, control):
 def test_an_empty_or_invalid_filter_touches_nothing(control):
     invalid = [{"queue": None}, {"task": ""}, {"tags": {}}, {"tags": {"order": None}}, {"older": None}]
     invalid += [{"status": "ready"}, {"status": []}, {"tag": {"order": 1}}, {"all": True, "task": "other"}]
+    invalid += [{"reason": ""}, {"tags": {"order": ""}}]
     for change in (control.replay, control.drop):
         for filters in [
             {},
