@@ -311,3 +311,15 @@ def test_a_module_whose_import_failed_is_imported_again(tmp_path, monkeypatch):
     del sys.modules["late"]
 
     assert ("ZeroDivisionError" in retry.message.error, done) == (True, Done(b"3"))
+
+
+def test_headers_that_a_hook_returns_instead_of_setting_get_a_warning(app):
+    work = app.task(name="work")(lambda: None)
+    app.on_enqueue(lambda headers: headers.setdefault("context", {"user": 7}))
+    app.on_enqueue(lambda headers: headers)
+    assert work.enqueue().info().headers == {"context": {"user": 7}}
+
+    app.on_enqueue(lambda headers: {**headers, "tenant": "acme"})
+
+    with pytest.warns(UserWarning, match="returned a dict, which is ignored"):
+        work.enqueue()

@@ -15,6 +15,7 @@ from dibs.model import codec
 from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
 from dibs.model.message import Message
+from dibs.text import notices
 
 Send = Callable[[Sequence[Message]], Merged]
 
@@ -74,10 +75,15 @@ class Hooks:
         headers = codec.decode(codec.encode(user_headers(message.headers))) if message.headers else {}
         for hook in self.on_enqueue:
             try:
-                hook(headers)
+                result = hook(headers)
             except Exception as error:
                 blame(error, "on_enqueue", hook)
                 raise
+            if isinstance(result, dict) and not any(result is each for each in (headers, *headers.values())):
+                notices.warn(
+                    f"The on_enqueue hook {name_of(hook)} returned a dict, which is ignored. Change its argument "
+                    'instead, as in headers["tenant"] = "acme".'
+                )
             try:
                 headers = codec.copy_job_headers(headers)
             except BadArguments as error:
