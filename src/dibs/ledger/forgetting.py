@@ -13,12 +13,15 @@ _FORGETTABLE = """
 SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT ?
 """
 _HAS_FORGETTABLE = "SELECT 1 FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT 1"
-# Served by the primary keys and dibs_runs_of.
+# Served by the primary keys, dibs_runs_of and dibs_merges_into.
 _FORGET = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
 _HAS_LIVES = "SELECT EXISTS (SELECT 1 FROM dibs_runs) OR EXISTS (SELECT 1 FROM dibs_notes)"
-_IN_USE = "SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags)"
+_IN_USE = """
+SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags), EXISTS (SELECT 1 FROM dibs_merges)
+"""
 _FORGET_RUNS = "DELETE FROM dibs_runs WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_NOTES = "DELETE FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
+_FORGET_MERGES = "DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
 
 
@@ -39,9 +42,11 @@ def prune(connection: sqlite3.Connection, now: int, limit: int) -> int:
 def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
     """Forget all that there is beside the rows of these jobs, which are gone."""
     forget_lives(connection, ids)
-    has_bodies, has_tags = connection.execute(_IN_USE).fetchone()
+    has_bodies, has_tags, has_merges = connection.execute(_IN_USE).fetchone()
     if has_tags:
         tags.remove(connection, ids)
+    if has_merges:
+        connection.execute(_FORGET_MERGES, (json.dumps(list(ids)),))
     if has_bodies:
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
 

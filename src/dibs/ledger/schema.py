@@ -26,19 +26,22 @@ ADDITIONS = {
     "dibs_tags_by_text": "CREATE INDEX dibs_tags_by_text ON dibs_tags (name, text)",
     "dibs_waiting": """
         CREATE TABLE dibs_waiting (          -- an index of the unique and limited jobs that wait
-            place      INTEGER PRIMARY KEY,  -- the job's seq
-            of_queue   TEXT NOT NULL,
+            place      INTEGER NOT NULL,     -- the job's seq
+            of_queue   TEXT NOT NULL,        -- its queue, or that of a call that was merged into it
             rank       INTEGER NOT NULL,     -- its priority
             unique_key TEXT,
             not_before INTEGER NOT NULL,
             deadline   INTEGER,              -- when it expires
-            line       TEXT                  -- NULL: not due; '': due; else the key that was full at the last claim
-        ) STRICT""",
+            line       TEXT,                 -- NULL: not due; '': due; else the key that was full at the last claim
+            PRIMARY KEY (place, of_queue)
+        ) STRICT, WITHOUT ROWID""",
     "dibs_waiting_line": "CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank DESC)",
     "dibs_waiting_due": "CREATE INDEX dibs_waiting_due ON dibs_waiting (of_queue, not_before) WHERE line IS NULL",
     "dibs_waiting_deadline": """
         CREATE INDEX dibs_waiting_deadline ON dibs_waiting (of_queue, deadline) WHERE deadline NOTNULL""",
     "dibs_waiting_unique": "CREATE INDEX dibs_waiting_unique ON dibs_waiting (unique_key) WHERE unique_key NOTNULL",
+    "dibs_merges": "CREATE TABLE dibs_merges (call TEXT PRIMARY KEY, job TEXT NOT NULL) STRICT, WITHOUT ROWID",
+    "dibs_merges_into": "CREATE INDEX dibs_merges_into ON dibs_merges (job)",
     "dibs_limits": """
         CREATE TABLE dibs_limits (
             namespace TEXT NOT NULL,
