@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.rabbitmq.gate import backlog, owner
+from dibs.brokers.rabbitmq.gate.intake import Intake
 from dibs.brokers.rabbitmq.gate.protocol import Order
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
 from dibs.brokers.rabbitmq.gate.roster import Roster
@@ -393,6 +394,17 @@ def test_bodies_are_not_kept_as_objects_and_a_step_loads_only_some(server):
 
     assert sum(trace.size for trace in kept.traces) < 2 * 1024**2
     assert [len(order.jobs) for order in worker.orders if order.jobs] == [8, 8, 4]
+
+
+@pytest.mark.parametrize(("channel_max", "largest"), [(2047, 500), (105, 1995)])
+def test_channels_hold_few_jobs_unless_the_capacity_needs_more(server, channel_max, largest):
+    intake = Intake("jobs", server.owner, server.backlog, bool)
+
+    while window := intake._next_window(channel_max):
+        intake.channels.append(window)
+        intake._prefetch += window
+
+    assert (sum(intake.channels), max(intake.channels)) == (backlog.MAX_JOBS, largest)
 
 
 def run_with_crashes(seed):

@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import Callable
 from functools import partial
 
-from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import subscribe
 from dibs.brokers.rabbitmq.gate import backlog, protocol
@@ -22,8 +22,8 @@ from dibs.errors import BrokerError
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: The prefetch of the first consumer, and the limits of the later ones in jobs and in bytes.
-_FIRST_WINDOW, _WINDOW, _WINDOW_BYTES = 500, 5000, 32 * 1024 * 1024
+#: The prefetch of a consumer, in jobs and in bytes. An acknowledgement behind 5,000 jobs takes the server over 1 ms.
+_WINDOW, _WINDOW_BYTES = 500, 32 * 1024 * 1024
 #: The connection's channels that are left for reports, publishing and declaring.
 _SPARE_CHANNELS = 4
 
@@ -51,10 +51,7 @@ class Intake:
         if self._error is not None:
             raise BrokerError(f"Waiting jobs need a temporary file: {self._error}. Set TMPDIR.") from self._error
         while self.held >= self._prefetch:
-            fitting = _WINDOW_BYTES * (len(self._backlog.jobs) + 1) // (self._backlog.size_bytes + 1) + 1
-            window = min(_WINDOW if self.channels else _FIRST_WINDOW, fitting, backlog.MAX_JOBS - self._prefetch)
-            has_channels = len(self.channels) + _SPARE_CHANNELS < connection.params.channel_max
-            if not (window and has_channels) or self._backlog.size_bytes >= backlog.MAX_BYTES:
+            if not (window := self._next_window(connection.params.channel_max)):
                 return False
             channel = await Channel.open(connection)
             self.channels.append(channel)
@@ -63,6 +60,16 @@ class Intake:
             on_message = partial(self._on_message, channel)
             await subscribe(channel, self._queue, on_message, prefetch=window, priority=-len(self.channels))
         return True
+
+    def _next_window(self, channel_max: int) -> int:
+        """Return the prefetch of another consumer, or 0. It exceeds `_WINDOW` if the server allows few channels."""
+        jobs_left, size_bytes = backlog.MAX_JOBS - self._prefetch, self._backlog.size_bytes
+        channels_left = channel_max - _SPARE_CHANNELS - len(self.channels)
+        if channels_left <= 0 or size_bytes >= backlog.MAX_BYTES:
+            return 0
+        needed = jobs_left // channels_left if self.channels else 0  # the size of the first jobs is unknown
+        fitting = _WINDOW_BYTES * (len(self._backlog.jobs) + 1) // (size_bytes + 1) + 1
+        return min(max(_WINDOW, needed), fitting, jobs_left, MAX_PREFETCH)
 
     def _on_message(self, channel: Channel, tag: int, properties: bytes, body: bytes) -> None:
         self.held += 1
