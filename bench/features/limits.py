@@ -3,35 +3,39 @@
 import argparse
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 
+from bench.processes import Tree
 from bench.system import Store
 from dibs import Dibs, Limit
 from dibs.worker.memory import resident_bytes
+from tests.rabbit_node import Node
 
 #: The number of jobs in a drain, its target against plain jobs, and the target of a handover in ms.
-PLANS = {Store.SQLITE: (30_000, 0.2, 5), Store.RABBITMQ: (10_000, 0.1, 20)}
-KEYS, BACKLOG, BATCH, PATIENCE = 1000, 50_000, 500, 600
+PLANS = {Store.SQLITE: (15_000, 0.2, 5), Store.RABBITMQ: (6000, 0.1, 20)}
+KEYS, BACKLOG, BATCH, PATIENCE = 1000, 50_000, 1000, 600
+#: By default, RabbitMQ's write-ahead log and the ledger grow to 512 MB and 5 GB with any jobs, which hides a leak.
+SMALL_LOG, SMALL_LEDGER = "raft.wal_max_size_bytes = 16000000\n", "?ledger_bytes=10000000"
+#: The most growth that counts as flat, from the second quarter to the last. Bounded caches fill in the first.
+FLAT = 1.1
 
 app = Dibs()
 pair, single = Limit("pair", running=2).by("key"), Limit("single", running=1)
 
 
-@app.task(name="plain")
-def plain(key: int) -> None:
-    pass
+def work(key: int) -> float:  # noqa: ARG001
+    return time.monotonic()
 
 
-@app.task(name="limited", limit=pair)
-def limited(key: int) -> None:
-    pass
+plain = app.task(name="plain")(work)
+limited = app.task(name="limited", limit=pair)(work)
+both = app.task(name="both", unique="key", limit=pair, keep=0)(work)
 
 
 @app.task(name="serial", limit=single)
@@ -42,26 +46,26 @@ def serial(seconds: float) -> tuple[float, float]:
 
 
 @contextmanager
-def worker() -> Iterator[int]:
-    command = [sys.executable, "-m", "dibs", "worker", "bench.features.limits:app", "-p", "1", "-c", "8", "--grace=0"]
-    with subprocess.Popen(command, env=os.environ | {"DIBS_URL": app.url}, stderr=subprocess.DEVNULL) as process:
-        try:
-            yield process.pid
-        finally:
-            process.terminate()
+def worker(folder: Path) -> Iterator[Tree]:
+    command = [sys.executable, "-m", "dibs", "worker", "bench.features.limits:app", "-p", "1", "-c", "8"]
+    tree = Tree([command], environment=os.environ | {"DIBS_URL": app.url}, directory=Path.cwd(), log=folder / "log")
+    try:
+        yield tree
+    finally:
+        tree.kill()
 
 
 def drain_rate(task: str, count: int) -> float:
-    """Return jobs per second, from the start of the first job to the end of the last."""
-    app.control.pause("default")
-    time.sleep(0.5)  # RabbitMQ's workers learn of a pause a moment later
-    jobs = app.enqueue_many(app.tasks[task].prepare(number % KEYS) for number in range(count))
-    time.sleep(0.5)
-    app.control.resume("default")
-    jobs[-1].result(PATIENCE)
-    while (ended := jobs[-1].info().ended) is None or (started := jobs[0].info().started) is None:
-        time.sleep(0.1)
-    return count * 1000 / max(1, ended - started)
+    """Return the median jobs per second of three drains, each from its first job to its last."""
+    rates = []
+    for _ in range(3):
+        app.control.pause("default")
+        time.sleep(0.2)  # RabbitMQ's workers learn of a pause a moment later
+        jobs = app.enqueue_many(app.tasks[task].prepare(number % KEYS) for number in range(count))
+        app.control.resume("default")
+        start = jobs[0].result(PATIENCE)
+        rates.append(count / (jobs[-1].result(PATIENCE) - start))
+    return statistics.median(rates)
 
 
 def handover_ms(count: int) -> float:
@@ -71,50 +75,71 @@ def handover_ms(count: int) -> float:
 
 def measure_speed(store: Store, scale: int) -> None:
     count, drain_target, handover_target = PLANS[store]
-    with worker():
-        print(f"{store.value}, end to next start: {handover_ms(200 // scale):.1f} ms (target {handover_target})")
-        usual, alone = drain_rate("plain", count // scale), drain_rate("limited", count // scale)
-        print(f"{store.value}, drain: {alone:,.0f} jobs/s, {alone / usual:.2f} of plain (target {drain_target})")
-        serial.enqueue(3600)  # it takes a slot in both of the following drains
-        alone = drain_rate("limited", count // scale)
-        for _ in range(BACKLOG // scale // BATCH):
-            app.enqueue_many(serial.prepare(3600) for _ in range(BATCH))
-        limited.enqueue(-1).result(PATIENCE)
-        ratio = drain_rate("limited", count // scale) / alone
-        print(f"{store.value}, beside {BACKLOG // scale:,} jobs of one key: {ratio:.2f} of their rate (target 0.8)")
+    print(f"{store.value}, end to next start: {handover_ms(200 // scale):.1f} ms (target {handover_target})")
+    usual, alone = drain_rate("plain", count // scale), drain_rate("limited", count // scale)
+    print(f"{store.value}, drain: {alone:,.0f} jobs/s, {alone / usual:.2f} of plain (target {drain_target})")
+    serial.enqueue(3600)
+    for _ in range(BACKLOG // scale // BATCH):
+        app.enqueue_many(serial.prepare(3600) for _ in range(BATCH))
+    enqueued = time.monotonic()
+    print(f"{store.value}, first job behind a new backlog: {limited.enqueue(-1).result(PATIENCE) - enqueued:.2f} s")
+    ratio = drain_rate("limited", count // scale) / alone
+    print(f"{store.value}, beside {BACKLOG // scale:,} jobs of one key: {ratio:.2f} of their rate (target 0.8)")
 
 
-def measure_growth(store: Store, keys: int) -> None:
-    task, done = limited.using(keep=0), 0
-    with worker() as pid:
-        for quarter in range(1, 5):
-            while done < keys * quarter // 4:
-                app.enqueue_many(task.prepare(key) for key in range(done, done + BATCH))
-                done += BATCH
-                limited.enqueue(-1).result(PATIENCE)
-            size = f", file {Path(app.broker.location).stat().st_size / 1e6:.1f} MB" if store == Store.SQLITE else ""
-            print(f"{store.value}, {done:,} keys: worker {resident_bytes(pid) / 1e6:.0f} MB{size} (target: flat)")
+def measure_growth(store: Store, keys: int, gauges: dict[str, Callable[[], int]]) -> None:
+    """Run jobs that each have a new unique key and a new key of a limit. Print each gauge's mean per quarter."""
+    samples: dict[str, list[list[int]]] = {name: [[], [], [], []] for name in gauges}
+    for done in range(0, keys, BATCH):
+        app.enqueue_many(both.prepare(key) for key in range(done, done + BATCH))
+        limited.using(keep=5).enqueue(-1).result(PATIENCE)
+        for name, read in gauges.items():
+            samples[name][4 * done // keys].append(read())
+    for name, quarters in samples.items():
+        means = [statistics.mean(quarter) / 1e6 for quarter in quarters]
+        sizes, ratio = ", ".join(f"{mean:.1f}" for mean in means), means[3] / means[1]
+        print(f"{store.value}, {keys:,} keys, {name}: {sizes} MB; {ratio:.2f} of the second quarter (target {FLAT})")
+
+
+def disk_bytes(folder: Path) -> int:
+    total = 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(FileNotFoundError):
+                total += Path(parent, name).stat().st_size
+    return total
+
+
+def measure(store: Store, scale: int, *, is_growth: bool) -> None:
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        os.environ["XDG_CACHE_HOME"] = str(folder)
+        (data := folder / "data").mkdir()
+        gauges = {"storage": lambda: disk_bytes(data), "producer's memory": lambda: resident_bytes(os.getpid())}
+        if store == Store.SQLITE:
+            app.use(f"sqlite:///{data}/bench.db")
+        else:
+            node = stack.enter_context(Node(data, config=SMALL_LOG * is_growth, vm_flags=""))
+            node.start()
+            app.use(node.url + SMALL_LEDGER * is_growth)
+            gauges["storage"] = lambda: disk_bytes(node.pid_file.parent)
+            gauges["server's memory"] = lambda: resident_bytes(int(node.pid_file.read_text()))
+        stack.enter_context(closing(app))
+        gauges["worker's memory"] = stack.enter_context(worker(folder)).memory_bytes
+        if is_growth:
+            measure_growth(store, 1_000_000 // scale, gauges)
+        else:
+            measure_speed(store, scale)
 
 
 def main() -> None:
-    from bench.servers import Servers  # noqa: PLC0415 -- the worker imports this module too
-
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="a tenth of the jobs")
     parser.add_argument("--growth", action="store_true", help="run a million different keys instead; takes minutes")
     parser.add_argument("--store", choices=[store.name.lower() for store in PLANS], help="only this broker")
     options = parser.parse_args()
-    scale = 10 if options.quick else 1
-    with tempfile.TemporaryDirectory() as folder, closing(Servers(Path(folder))) as servers:
-        os.environ["XDG_CACHE_HOME"] = folder
-        for store in [Store[options.store.upper()]] if options.store else PLANS:
-            place = servers.get(store).fresh(Path(tempfile.mkdtemp(dir=folder)))
-            app.use(f"sqlite:///{place}" if store == Store.SQLITE else place)
-            with closing(app):
-                if options.growth:
-                    measure_growth(store, 1_000_000 // scale)
-                else:
-                    measure_speed(store, scale)
+    for store in [Store[options.store.upper()]] if options.store else PLANS:
+        measure(store, 10 if options.quick else 1, is_growth=options.growth)
 
 
 if __name__ == "__main__":
