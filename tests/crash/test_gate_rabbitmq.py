@@ -1,5 +1,6 @@
 """Unique and limited jobs on a real server: killed owners, workers and servers, and what operators do to it."""
 
+import asyncio
 import os
 import re
 import subprocess
@@ -10,7 +11,9 @@ import pytest
 
 from dibs import AccessRefused, BrokerBusy, BrokerError, Dead, Dibs, Done, ResultCancelled
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.gate import backlog, intake, owner
+from dibs.brokers.rabbitmq.gate import backlog, intake, owner, participant
+from dibs.brokers.rabbitmq.gate.protocol import TICK
+from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.model.keys import Keys, with_keys
 from dibs.moving.mover import Mover
 from tests.conformance.asking import status
@@ -116,11 +119,11 @@ def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     consumer = broker.consume(["q"], limit=2)
     (running,) = receive(consumer, 1)
     holdings = consumer._participant.reporter.holdings
-    term = holdings.seen[0]
+    inbox, term = holdings.inbox, holdings.seen[0]
 
     with world.channel() as channel:
         channel.queue_delete(world.stored(f"dibs.gate.{queue}"))
-    until(lambda: holdings.seen[0] > term)
+    until(lambda: holdings.seen[0] > (term if holdings.inbox == inbox else 0))  # a reconnect resets the term
     world.open().send([later := limited()])
 
     assert receive_nothing(consumer)
@@ -132,6 +135,7 @@ def test_an_alarm_stops_neither_plain_jobs_nor_counting(shop, rabbit_node, world
     gated, plain = shop.limited.enqueue(1), shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
     operator = world.open()
+    until(lambda: status(operator, gated.id))  # in the alarm, the ledger accepts no entry
 
     def is_refused():
         try:
@@ -160,11 +164,18 @@ def test_an_app_without_gated_jobs_has_no_gate_and_its_workers_join_a_new_one(wo
     assert ids(receive(consumer, 1)) == [sent.id]
 
 
-def test_a_worker_without_a_ledger_finds_the_gate_and_one_with_a_ledger_announces_it(world):
+def test_a_worker_without_a_ledger_finds_the_gate_and_one_with_a_ledger_announces_it(world, monkeypatch):
     with closing(connect(f"{world.url}?ledger=off", namespace=world.namespace)) as broker:
         broker.send([sent := limited()])
         assert ids(receive(broker.consume(["q"], limit=1), 1)) == [sent.id]
 
+    announce = Topology.announce_gate
+
+    async def announce_slowly(*arguments):
+        await asyncio.sleep(1.1 * TICK)
+        await announce(*arguments)
+
+    monkeypatch.setattr(Topology, "announce_gate", announce_slowly)
     world.open().consume(["other"], limit=1).declare_limits({})
 
     assert ids(receive(world.open().consume(["q"], limit=1), 1)) == [sent.id]
@@ -210,6 +221,48 @@ def test_a_call_after_a_cancel_runs(app):
     for cancelled in (first, merged):
         with pytest.raises(ResultCancelled):
             cancelled.result(60)
+
+
+def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monkeypatch):
+    monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600, raising=False)
+    shop.start(first := shop.skipping.enqueue(7))
+    until(lambda: status(shop.app.broker, first.id))
+    on_report = owner.Owner.on_report
+    monkeypatch.setattr(
+        owner.Owner, "on_report", lambda *arguments: asyncio.get_running_loop().call_later(0.5, on_report, *arguments)
+    )
+
+    shop.end(first)
+    first.result(60)
+
+    assert shop.start(shop.skipping.enqueue(7))
+
+
+@pytest.mark.parametrize("is_closing", [False, True])
+def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypatch, is_closing):
+    monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600 if is_closing else 0.01)
+    shop.start(running := shop.skipping.enqueue(7))
+    shop.consumer._participant._coordinator.close()
+
+    shop.end(running, Done(b"1"))
+    if is_closing:
+        shop.close()
+
+    assert running.result(60) == 1
+
+
+def test_a_busy_server_that_counts_no_owner_is_asked_again(shop, monkeypatch):
+    shop.limited.enqueue(1)
+    shop.has("api", waiting=1)
+    counts = [(0, 0), (0, 0)]
+
+    async def depth(*_):
+        await asyncio.sleep(0.3 * bool(counts))
+        return counts.pop() if counts else (0, 1)
+
+    monkeypatch.setattr(shop.app.broker.gate._asker._probe, "depth", depth)
+
+    assert shop.counts("api") == (0, 1, 0)
 
 
 def test_a_merged_id_leads_to_its_job_after_a_takeover_and_a_purge(shop, world):
@@ -274,7 +327,6 @@ def test_slow_jobs_of_both_kinds_take_turns(shop):
 
 def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 20)
-    monkeypatch.setattr(intake, "_FIRST_WINDOW", 5)
     monkeypatch.setattr(intake, "_WINDOW", 5)
     broker, jobs = world.open(), [limited() for _ in range(30)]
     broker.send([*jobs, unread := limited("b", "other")])

@@ -49,7 +49,7 @@ class Answers:
         return dict(Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received))
 
     def _make_report(self, overrides: Mapping[str, int], now: int) -> GateReport:
-        jobs, numbers = self._backlog.jobs.values(), (self._roster.declared_limits(), overrides)
+        jobs, numbers = self._backlog.jobs.values(), (self._roster.declared_limits, overrides)
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
             self._report = make_report((self._group(job, now) for job in jobs), *numbers)
@@ -63,7 +63,7 @@ class Answers:
             return []
         held = (self._group(jobs[token], now) for token in holders if token in jobs)
         running = (group for group in held if group.status == "running")
-        return find_blockers(self._group(waiting, now), running, {**self._roster.declared_limits(), **overrides})
+        return find_blockers(self._group(waiting, now), running, {**self._roster.declared_limits, **overrides})
 
     def _group(self, job: GatedJob, now: int) -> Group:
         message, holders = job.message, self._roster.holders.get(job.token)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from functools import partial
 
 from msgspec.structs import replace
@@ -18,6 +19,11 @@ from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.model.message import new_id
 from dibs.model.url import Address
+
+#: RabbitMQ counts no consumers if a quorum queue does not answer it within this many seconds.
+_SERVER_PATIENCE = 0.25
+#: How many such slow counts of 0 are believed. On a slow network, every count takes that long.
+_SLOW_COUNTS = 5
 
 
 class Asker:
@@ -70,12 +76,19 @@ class Asker:
 
     async def _ask_while_owned(self, connection: Connection, question: Question) -> None:
         """Send a question, and return when the last candidate has left. An owner passes it on to its successor."""
+        slow_counts = 0
         while question.id in self._pending:
+            began = time.monotonic()
             depth = await self._probe.depth(connection, self._names.gate_reports)
             if depth is None:  # there is no gate, so nothing waits
                 self._on_signal(Answer(question.id))
-            if depth is None or not depth[1]:
                 return
+            if not depth[1]:
+                slow_counts += 1
+                if time.monotonic() - began < _SERVER_PATIENCE or slow_counts == _SLOW_COUNTS:
+                    return
+                continue
+            slow_counts = 0
             if not question.inbox:
                 question = replace(question, inbox=await self._open_inbox(connection))
                 await publish_confirmed(connection, [to_reports(question, self._names)])

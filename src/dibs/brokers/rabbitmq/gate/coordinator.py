@@ -11,6 +11,8 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 
+from pika import exceptions
+
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
@@ -47,6 +49,7 @@ class Coordinator:
     def __init__(self, context: GateContext) -> None:
         self._context = context
         self._term: _Term | None = None
+        self._announcing: asyncio.Task[None] | None = None
         self._has_connected = False
         self.link = Candidate(context.address, "gate-owner", self._serve)
 
@@ -70,14 +73,18 @@ class Coordinator:
             await self._context.declare(connection)
         self._has_connected = True
         if GATE not in self._context.control.features:  # the control stream is newer than the gate
-            with contextlib.suppress(TimeoutError, BrokerError):  # jobs must run while that stream is down
-                await asyncio.wait_for(self._context.topology().announce_gate(connection), TICK)
+            self._announcing = asyncio.create_task(self._announce(connection))
+            await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
         with contextlib.closing(Backlog()) as backlog:
             self._term = _Term(self._context, connection, backlog)
             try:
                 await self._term.run()
             finally:
                 self._term = None
+
+    async def _announce(self, connection: Connection) -> None:
+        with contextlib.suppress(exceptions.AMQPError, BrokerError):  # the next connection of any worker tries again
+            await self._context.topology().announce_gate(connection)
 
 
 class _Term:

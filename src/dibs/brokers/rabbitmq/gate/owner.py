@@ -212,7 +212,7 @@ class Owner:
 
     def _decide(self, now: int, *, is_full: bool) -> None:
         overrides = self._control.limits
-        self._waitlist.set_numbers({**self.roster.declared_limits(), **overrides})
+        self._waitlist.set_numbers({**self.roster.declared_limits, **overrides})
         self._apply_cancels(now)
         questions = []
         while self._deferred and self._deferred[0][0] <= self._marker_read:

@@ -30,6 +30,8 @@ from dibs.model.message import Delivery, now_ms
 
 #: Seconds for which `Order.has_more` is believed. A live owner repeats it at every tick.
 _HINT_LIFETIME = 2 * TICK
+#: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
+_OVER_TIMEOUT = 5.0
 
 
 class GatedReceipt(HeldMessage):
@@ -55,6 +57,8 @@ class Participant:
         self._declared = Offer()
         self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
         self._receipts: dict[str, HeldMessage] = {}
+        #: The outcomes that wait for `Order.over`, by token. Otherwise a call made after `result()` could be skipped.
+        self._withheld: dict[str, asyncio.TimerHandle] = {}
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
         self._coordinator: Coordinator | None = None
@@ -139,6 +143,7 @@ class Participant:
                 asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup, now)
             elif order.has_more:
                 self._report_room()
+        self._store_withheld(order.over)
         for token in self._receipts.keys() & order.regained:
             self._mailbox.mark_redelivered(self._receipts[token])
         if cancelled := [self._receipts[token] for token in self._receipts.keys() & order.cancelled]:
@@ -157,9 +162,12 @@ class Participant:
         over = [*done, *(receipt for receipt, _ in records)]
         for receipt in over:
             receipt.is_over = True
-        if sum(self._holdings.mark_over(_token(receipt)) for receipt in over):
-            self.reporter.report_now()
-        self._advance_all(over)
+            if self._holdings.mark_over(token := _token(receipt)):
+                self._withheld[token] = asyncio.get_running_loop().call_later(
+                    _OVER_TIMEOUT, self._store_withheld, [token]
+                )
+                self.reporter.report_soon()
+        self._advance_all(receipt for receipt in over if _token(receipt) not in self._withheld)
         for receipt in released:
             self._holdings.give_back(self._forget(receipt))
 
@@ -169,6 +177,9 @@ class Participant:
         self._decline_arrived(lambda *_: True)
         self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
         try:
+            if self._withheld:  # the owner may be leaving too, so the server's confirm must do
+                await self.reporter.flush()
+                self._store_withheld(list(self._withheld))
             await self._republisher.finish()
             await self._outcomes.finish()
             await self._republisher.finish()  # the follow-ups of dead letters
@@ -201,6 +212,12 @@ class Participant:
                 self._holdings.decline(self._forget(entry[1].receipt))
                 self._mailbox.wake()  # so that the worker offers its room again
         self.reporter.report_soon()
+
+    def _store_withheld(self, tokens: Sequence[str]) -> None:
+        due = [token for token in tokens if token in self._withheld]
+        for token in due:
+            self._withheld.pop(token).cancel()
+        self._advance_all(self._receipts[token] for token in due)
 
     def _advance(self, receipt: HeldMessage) -> None:
         self._advance_all([receipt])

@@ -33,7 +33,7 @@ class Hold(_Fields, frozen=True):
     keys: Keys | None
     #: How many workers had vanished with the job when it was ordered.
     returns: int = 0
-    #: Its outcome is being stored, so a new call must not be skipped.
+    #: Its run is over, so a new call must not be skipped.
     is_over: bool = False
 
 
@@ -109,6 +109,8 @@ class Order(_Fields, frozen=True, tag="order"):
     cancelled: list[str] = []
     #: The tokens of `Report.lost` that no other worker has.
     regained: list[str] = []
+    #: The tokens whose `Hold.is_over` the owner has read.
+    over: list[str] = []
 
 
 class Question(_Fields, frozen=True, tag="question"):

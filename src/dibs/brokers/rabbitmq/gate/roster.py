@@ -36,6 +36,7 @@ class Peer:
         self.needs_order = True
         self.assigned: list[Assignment] = []
         self.cancelled: list[str] = []
+        self.over: list[str] = []
         #: For a move or a purge: the tokens that it has yet to get, and whether to select again after them.
         self.selection: deque[str] | None = None
         self.needs_selection = True
@@ -58,6 +59,8 @@ class Roster:
         self.holders: dict[str, list[Peer]] = {}
         #: The held token of each unique key.
         self._unique: dict[str, str] = {}
+        #: Each limit's number in the code of the worker that declared it last. It is replaced, never changed.
+        self.declared_limits: dict[str, int] = {}
         #: 0 until the roll call begins.
         self.term = 0
         self._count = 1
@@ -79,22 +82,22 @@ class Roster:
             if peer.report.seen[0] == self.term and peer.silence < _QUIET and not peer.is_gone
         ]
 
-    def declared_limits(self) -> dict[str, int]:
-        """Return each limit's number in the code of the worker that declared it last."""
-        offers = sorted((peer.report.offer for peer in self.peers.values()), key=lambda offer: offer.declared)
-        return {name: number for offer in offers for name, number in offer.limits.items()}
-
     def find_running(self, unique: str) -> str | None:
         """Return the token of the job that runs with this unique key."""
         if (token := self._unique.get(unique)) is None:
             return None
-        holds = (peer.report.holds.get(token) for peer in self.holders[token])
-        return None if any(hold and hold.is_over for hold in holds) else token
+        return None if any(token in peer.over for peer in self.holders[token]) else token
 
     def update(self, peer: Peer, report: Report) -> list[str]:
         """Apply a peer's newest report, and return the tokens that it no longer holds."""
+        is_declaring = peer.inbox not in self.peers or report.offer.declared != peer.report.offer.declared
         self.peers[peer.inbox] = peer
         peer.report, peer.silence = report, 0
+        if is_declaring:
+            self._collect_limits()
+        over = [token for token, hold in report.holds.items() if hold.is_over]
+        peer.needs_order |= not set(over).issubset(peer.over)
+        peer.over = over
         peer.unseen = {token: number for token, number in peer.unseen.items() if number > report.seen}
         for token in report.holds.keys() - peer.holds.keys():
             self._hold(peer, token, report.holds[token])
@@ -103,6 +106,7 @@ class Roster:
     def remove(self, peer: Peer) -> list[str]:
         """Forget a peer, and return the tokens that it held."""
         del self.peers[peer.inbox]
+        self._collect_limits()
         return self._free(peer, list(peer.holds))
 
     def assign(self, peer: Peer, job: Assignment) -> None:
@@ -126,15 +130,19 @@ class Roster:
 
     def take_orders(self) -> list[tuple[Peer, Order]]:
         """Return the orders that must be sent now."""
-        orders = []
+        orders, number = [], (self.term, self._count)
         for peer in self.peers.values():
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
                 regained = [token for token in peer.report.lost if self.holders.get(token) == [peer]]
-                order = Order((self.term, self._count), peer.assigned, peer.has_more, peer.cancelled, regained)
+                order = Order(number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over)
                 orders.append((peer, order))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []
         self._count += 1
         return orders
+
+    def _collect_limits(self) -> None:
+        offers = sorted((peer.report.offer for peer in self.peers.values()), key=lambda offer: offer.declared)
+        self.declared_limits = {name: number for offer in offers for name, number in offer.limits.items()}
 
     def _hold(self, peer: Peer, token: str, hold: Hold) -> None:
         peer.holds[token] = hold
