@@ -36,8 +36,8 @@ class Recorder:
     def _send(self, records: Sequence[tuple[Entry, object]]) -> asyncio.Future[None]:
         producer = self._producer()
         awaited: dict[str, list[Entry]] = {}
-        for entry, queue in records:
-            if isinstance(queue, str) and queue.startswith(f"{producer.topology.names.reply}."):
+        for entry, reply_to in records:
+            if queue := producer.topology.names.reply_queue(reply_to):
                 awaited.setdefault(queue, []).append(entry)
         notifications = [Notification(queue, entries.encode(found)) for queue, found in awaited.items()]
         confirm: asyncio.Future[None] = asyncio.get_running_loop().create_future()

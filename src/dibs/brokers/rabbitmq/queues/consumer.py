@@ -58,7 +58,7 @@ class RabbitConsumer:
         self._start_scheduler = start_scheduler
         self._timeout = handover_timeout
         self._has_ledger = receiver.has_ledger
-        self._reply_prefix = f"{names.reply}."
+        self._names = names
         self._pid = os.getpid()
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
@@ -124,7 +124,7 @@ class RabbitConsumer:
             if self._has_ledger:
                 hold.entry = entries.ended(message, outcome, self._worker, now)
                 if message.properties:
-                    hold.reply_to = self._reply_to(message)
+                    hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
             match outcome:
                 case Done() | Cancelled():
                     done.append(hold)
@@ -146,11 +146,6 @@ class RabbitConsumer:
         released: Sequence[tuple[HeldMessage, Message]],
     ) -> None:
         self._receiver.settle(done, records, released)
-
-    def _reply_to(self, message: Message) -> str | None:
-        """Return the message's reply queue if it belongs to dibs."""
-        queue = message.properties.get("reply_to")
-        return queue if isinstance(queue, str) and queue.startswith(self._reply_prefix) else None
 
     def lost(self) -> Sequence[Delivery]:
         """Return the worker's deliveries that the server has requeued. See `Consumer.lost`."""
