@@ -46,7 +46,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             select = self.signature.select_all if names is None else self.signature.select("unique", names)
             rule = replace(rule, select_unique=select, skips=option._skips)  # noqa: SLF001
         if isinstance(limit, Limit):
-            rule = replace(rule, limit=limit, select_by=self.signature.select("by", limit._parameters))  # noqa: SLF001
+            by = limit._parameters  # noqa: SLF001
+            rule = replace(rule, limit=limit, select_by=self.signature.select("by", by) if by else None)
         elif limit is not None:
             raise BadOption(f'limit={limit!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2).')
         return rule
@@ -64,7 +65,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
 
     def apply(self, message: Message, given: _Arguments) -> Message:
         """Return a new call's message with its keys."""
-        return self._add(message, Keys(), given, self.signature.decode(message.body))
+        needs_arguments = self.select_by is not None or (self.select_unique is not None and self.own_key is None)
+        return self._add(message, Keys(), given, self.signature.decode(message.body) if needs_arguments else given)
 
     def complete(self, message: Message, decoded: _Arguments) -> Message | None:
         """Return a received message with the keys that its producer left out, or None if it has all.
@@ -83,8 +85,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             values = _values(self.select_unique, given, decoded)
         if values is not None:
             keys = replace(keys, unique=self._digest(self.task, values), unique_label=label(values), skips=self.skips)
-        if self.limit is not None and self.select_by is not None and not keys.limit:
-            name, values = self.limit.name, _values(self.select_by, given, decoded)
+        if self.limit is not None and not keys.limit:
+            name, values = self.limit.name, _values(self.select_by, given, decoded) if self.select_by else {}
             by, by_label = self._digest(name, values), label(values) if values else ""
             keys = replace(keys, limit=name, running=self.limit.running, by=by, by_label=by_label)
         return with_keys(message, keys) if keys.unique or keys.limit else message
