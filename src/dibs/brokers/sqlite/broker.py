@@ -136,11 +136,12 @@ class SqliteBroker:
             JobExists: an id is taken; nothing was stored, and the transaction stands as it was.
         """
         handover, unwrapped = self._to_handover(messages), foreign.unwrap(connection)
-        if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
-            self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
-        elif not self._is_path_checked:
-            self._check_path()
-        foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
+        with foreign.default_text(unwrapped):
+            if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
+                self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
+            elif not self._is_path_checked:
+                self._check_path()
+            foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
         return handover.merged or None
 
     def consume(self, queues: Sequence[str], *, limit: int) -> SqliteConsumer:

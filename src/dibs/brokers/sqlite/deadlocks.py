@@ -8,6 +8,7 @@ refused only if it cannot end.
 from __future__ import annotations
 
 import gc
+import os
 import sqlite3
 import sys
 import threading
@@ -100,7 +101,7 @@ def file_of(connection: sqlite3.Connection) -> str:
     """Return the path of a connection's main database; it is empty for a database in memory."""
     cursor = connection.cursor()
     cursor.row_factory = None
-    return str(cursor.execute("PRAGMA database_list").fetchall()[0][2])
+    return os.fsdecode(cursor.execute("PRAGMA database_list").fetchall()[0][2])
 
 
 def _with_subclasses(kind: type[object]) -> Iterator[type]:

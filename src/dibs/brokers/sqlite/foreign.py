@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,16 @@ def unwrap(given: Any) -> sqlite3.Connection:
         )
     connection: sqlite3.Connection = found
     return connection
+
+
+@contextmanager
+def default_text(connection: sqlite3.Connection) -> Iterator[None]:
+    """Read text as `str` for a while. Unlike the row factory, the text factory cannot be set for one cursor."""
+    factory, connection.text_factory = connection.text_factory, str
+    try:
+        yield
+    finally:
+        connection.text_factory = factory
 
 
 def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, may_share: bool) -> None:
