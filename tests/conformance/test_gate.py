@@ -118,9 +118,11 @@ def test_a_batch_is_merged_like_single_calls(shop):
 
 
 @pytest.mark.parametrize("world", ["sqlite"], indirect=True)
-def test_enqueue_in_merges_within_the_callers_transaction(shop, world):
+def test_enqueue_in_merges_within_the_callers_transaction(shop, world, monkeypatch):
+    monkeypatch.setitem(sqlite3.converters, "TEXT", bytearray)
     job = shop.unique.using(delay=HOUR).enqueue(7)
-    with closing(sqlite3.connect(world.path)) as connection:
+    with closing(sqlite3.connect(world.path, detect_types=sqlite3.PARSE_DECLTYPES)) as connection:
+        connection.text_factory = bytes
         connection.row_factory = lambda *_: None
         shop.app.enqueue_in(connection, [shop.unique.prepare(7), shop.limited.prepare(1)])
         connection.rollback()
@@ -128,6 +130,7 @@ def test_enqueue_in_merges_within_the_callers_transaction(shop, world):
 
         jobs = shop.app.enqueue_in(connection, [shop.unique.prepare(7), *map(shop.limited.prepare, (1, 1))])
         connection.commit()
+        assert connection.text_factory is bytes
 
     assert jobs[0].id == job.id
     shop.start(job, jobs[1])
@@ -266,22 +269,58 @@ def test_a_delay_a_pause_and_a_queue_without_a_worker_block_no_key(shop):
     assert shop.start(paused, on=other)
 
 
-def test_a_job_in_a_paused_queue_takes_no_call_for_another_queue(app):
-    app.queue("other")
-    app.broker.declare(app.declared())
-    app.control.pause("other")
-    until(lambda: any(queue.is_paused for queue in app.broker.queues(["other"])))
-    with closing(Shop(app)) as shop:
-        paused, active = shop.unique.using(queue="other").enqueue(7), shop.unique.enqueue(7)
+@pytest.mark.parametrize("queues", [("other", "default"), ("default", "other")])
+def test_a_merged_job_runs_in_any_queue_of_its_calls_that_has_a_worker(shop, queues):
+    job, call = (shop.unique.using(queue=queue).enqueue(7) for queue in queues)
+    shop.has_merged(call, job)
 
-        assert active.id != paused.id
-        shop.has_merged(shop.unique.enqueue(7), active)
-        shop.start(active)
-        app.control.resume("other")
-        other = shop.consume("other")
-        assert shop.starts_nothing(other)
-        shop.end(active)
-        assert shop.start(paused, on=other)
+    delivery = shop.start(job)
+    other = shop.consume("other")
+    assert shop.starts_nothing(other)
+    shop.end(job, retry(delivery, 0))
+    again = shop.start(job, on=other)
+    shop.end(job, Dead("failed", ""))
+
+    assert (delivery.message.queue, again.message.queue) == ("default", "other")
+    shop.until(lambda: ((info := job.info()).status, info.queue) == ("dead", "other"))
+    shop.has("unique")
+
+
+def test_a_pause_after_a_merge_does_not_hold_up_the_call_for_another_queue(shop):
+    job = shop.unique.using(queue="other").enqueue(7)
+    shop.has_merged(shop.unique.enqueue(7), job)
+
+    shop.app.control.pause("other")
+
+    assert shop.start(job).message.queue == "default"
+
+
+@pytest.mark.parametrize("queues", [("other", "default"), ("default", "other")])
+def test_a_merged_job_keeps_its_queue_on_a_worker_of_both(shop, queues):
+    job, call = (shop.unique.using(queue=queue).enqueue(7) for queue in queues)
+    shop.has_merged(call, job)
+
+    drain_until(shop.app, "done", job)
+
+    assert job.info().queue == queues[0]
+
+
+def test_the_own_id_of_a_merged_call_leads_to_its_job(shop):
+    app, job, call = shop.app, shop.unique.enqueue(7), shop.app.job("own")
+    shop.unique.using(id="own").enqueue(7)
+    shop.has_merged(call, job)
+    shop.start(job)
+    ending = app.broker.ledger.watch("own", is_ours=False)
+
+    shop.end(job, Dead("failed", ""))
+
+    assert ending.result(PATIENCE).status == "dead"
+    assert app.broker.ledger.find(["own"])["own"].id == job.id
+    shop.until(lambda: list(app.broker.ledger.endings(["own"])) == ["own"])
+    shop.until(lambda: app.control.replay("own") == 1)
+    shop.has("unique", waiting=1)
+    call.cancel()
+    shop.has("unique")
 
 
 def test_priority_decides_and_then_age(shop):

@@ -23,6 +23,8 @@ class Modelled:
     priority: int
     status: str
     delivery: object = None
+    #: The queues of all its calls, once one was merged.
+    queues: tuple = ()
 
 
 class Model:
@@ -62,6 +64,7 @@ class Model:
             return
         if job.status != "running":
             job.priority, job.status = max(job.priority, priority), job.status if delay else "ready"
+            job.queues += (job.queue, queue)
         self.shop.has_merged(call, job)
         self.merges += 1
 
@@ -69,8 +72,8 @@ class Model:
         queue, started = self.random.choice(QUEUES), []
         room = self.random.choice([1, 1, 3])
         for job in sorted(self.select("ready"), key=lambda job: -job.priority):
-            if job.queue == queue and len(started) < room and self.has_room(job):
-                job.status = "running"
+            if queue in (job.queue, *job.queues) and len(started) < room and self.has_room(job):
+                job.status, job.queue = "running", queue
                 started.append(job)
         self.starts += len(started)
         consumer = self.consumers[queue]

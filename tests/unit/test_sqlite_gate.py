@@ -71,7 +71,7 @@ def test_nothing_remains_of_a_key(shop, sql):
 
     assert len(shop.app.drain()) == 1
 
-    for table in ("dibs_jobs", "dibs_waiting", "dibs_tags", "dibs_bodies"):
+    for table in ("dibs_jobs", "dibs_waiting", "dibs_tags", "dibs_bodies", "dibs_merges"):
         assert sql(f"SELECT count(*) FROM {table}") == [(0,)]
 
 
@@ -155,6 +155,15 @@ def test_a_new_worker_finds_parked_jobs_that_an_older_version_moved_here(shop, s
     sql("DELETE FROM dibs_waiting")
 
     assert shop.start(job, on=shop.consume())
+
+
+def test_a_new_worker_forgets_the_calls_of_jobs_that_an_older_version_removed(shop, sql):
+    removed, kept, *_ = shop.app.enqueue_many(map(shop.unique.prepare, (1, 2, 1, 2)))
+    sql("DELETE FROM dibs_jobs WHERE id = ?", (removed.id,))
+
+    shop.consume()
+
+    assert sql("SELECT job FROM dibs_merges") == [(kept.id,)]
 
 
 def test_the_gate_and_not_the_ledger_reports_the_age_of_parked_jobs(shop):

@@ -12,10 +12,11 @@ from dibs.model.keys import Keys
 
 def make_ticket(choice, now):
     unique = choice(["", "", "a", "b", "c"])
+    queues = choice([(), ("x", "y")]) if unique else ()
     return Ticket(
         token=str(choice(range(60))),
         queue=choice("xy"),
-        keys=Keys(unique=unique, limit=choice(["", "api"]) if unique else "api", by=choice("12")),
+        keys=Keys(unique=unique, limit=choice(["", "api"]) if unique else "api", by=choice("12"), queues=queues),
         priority=choice([0, 4, 9]),
         place=now,
         due=choice([None, now + 30]),
@@ -51,7 +52,8 @@ def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
                 line.set_numbers(numbers := {"api": choice([1, 2, 4])})
             case _:
                 queue = choice("xy")
-                best = search([each for each in tickets.values() if each.queue == queue], held, numbers, now)
+                waiting = [each for each in tickets.values() if queue in (each.queue, *each.keys.queues)]
+                best = search(waiting, held, numbers, now)
                 assert line.peek(queue, now) == best
                 if best:
                     held.append(best.keys)

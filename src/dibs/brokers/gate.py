@@ -5,7 +5,7 @@
 - Among the gated jobs that may start, priority decides, then age, across queues. They take turns with plain jobs and
   have the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
-  A job that waits in a paused queue takes only calls for that queue.
+  The waiting job then also waits in the call's queue, and changes to it if a consumer of that queue takes it.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
 """

@@ -1,6 +1,6 @@
 """Gated jobs that wait in memory, and the keys in use. It decides which job starts next, in logarithmic time.
 
-A due job is a candidate of its queue. A candidate that meets a full key moves to that key's line. While a key has
+A due job is a candidate of its queues. A candidate that meets a full key moves to that key's line. While a key has
 room, the first job of each of its lines is a candidate again, so a long line costs other keys nothing.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -67,12 +67,13 @@ class Waitlist:
         self._tickets[serial] = ticket
         if ticket.keys.unique:
             self._by_unique.setdefault(ticket.keys.unique, set()).add(serial)
-        if ticket.expires is not None:
-            heapq.heappush(self._expiring[ticket.queue], (ticket.expires + 1, ticket.place, serial))
-        if ticket.due is None:
-            heapq.heappush(self._candidates[ticket.queue], (-ticket.priority, ticket.place, serial))
-        else:
-            heapq.heappush(self._delayed[ticket.queue], (ticket.due, ticket.place, serial))
+        for queue in ticket.keys.waits_in(ticket.queue):
+            if ticket.expires is not None:
+                heapq.heappush(self._expiring[queue], (ticket.expires + 1, ticket.place, serial))
+            if ticket.due is None:
+                heapq.heappush(self._candidates[queue], (-ticket.priority, ticket.place, serial))
+            else:
+                heapq.heappush(self._delayed[queue], (ticket.due, ticket.place, serial))
 
     def remove(self, token: str) -> None:
         """Remove a ticket, if it waits."""
@@ -88,10 +89,10 @@ class Waitlist:
         if self._removed > len(self._tickets) + _SLACK:
             self._compact()
 
-    def find_waiting(self, unique: str, now: int, excluded_queues: Container[str] = ()) -> Ticket | None:
+    def find_waiting(self, unique: str, now: int) -> Ticket | None:
         """Return the ticket into which a call with this unique key is merged."""
         tickets = (self._tickets[serial] for serial in self._by_unique.get(unique, ()))
-        alive = (ticket for ticket in tickets if not ticket.is_expired(now) and ticket.queue not in excluded_queues)
+        alive = (ticket for ticket in tickets if not ticket.is_expired(now))
         return min(alive, key=lambda ticket: (max(ticket.due or 0, now), ticket.place), default=None)
 
     def peek(self, queue: str, now: int) -> Ticket | None:

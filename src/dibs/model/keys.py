@@ -21,6 +21,8 @@ PRIVATE = "private"
 #: In characters.
 MAX_LIMIT_NAME, MAX_LABEL = 200, 120
 MAX_RUNNING = 1_000_000_000
+#: The most queues in which one job waits. Its headers must fit one AMQP frame.
+_MAX_QUEUES = 100
 
 _Digest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")]
 _Label = Annotated[str, msgspec.Meta(max_length=MAX_LABEL)]
@@ -37,13 +39,15 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     skips: bool = False
     #: The limit's name; "" if the job is not limited.
     limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
-    #: A digest of the values of `by`; "" for a limit without `by`.
+    #: A digest of the limit's name and the values of `by`.
     by: _Digest = ""
     by_label: _Label = ""
     #: The limit's number in the producer's code. It counts only if no worker declares one and none is set by hand.
     running: Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)] = 1
     #: A worker added keys that the producer had not sent.
     is_late: bool = False
+    #: The queues of all its calls, if they differ. A worker of any of them may take the job into that queue.
+    queues: tuple[str, ...] = ()
 
     @property
     def limit_key(self) -> str:
@@ -56,6 +60,15 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         if self.limit:
             capacities[self.limit_key] = numbers.get(self.limit, self.running)
         return capacities
+
+    def waits_in(self, own: str) -> tuple[str, ...]:
+        """Return the queues whose workers may start the job, beginning with its own."""
+        return tuple(dict.fromkeys((own, *self.queues))) if self.queues else (own,)
+
+    def with_queue(self, own: str, called: str) -> Keys:
+        """Return the keys of a job in the queue `own` after a call for the queue `called` was merged into it."""
+        queues = self.waits_in(own)
+        return self if called in queues else replace(self, queues=(*queues[: _MAX_QUEUES - 1], called))
 
 
 def read_keys(headers: Mapping[str, Any]) -> Keys | None:

@@ -8,6 +8,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Collection, Generator, Sequence
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.memory.consumer import MemoryConsumer
 from dibs.brokers.memory.entry import Entry
@@ -82,6 +84,7 @@ class MemoryBroker:
                     store.add(entry)
                 else:
                     merged[message.id] = job_id
+                    store.merges[message.id] = store.entries[job_id]
         self._store.wake()
         return merged or None
 
@@ -92,7 +95,7 @@ class MemoryBroker:
                     f"Message {message.id} has {len(message.body)} bytes; at most {_CAPABILITIES.body_bytes} fit."
                 )
         with self._store.open() as store:
-            taken = [message.id for message in messages if store.find(message.id)]
+            taken = [message.id for message in messages if message.id in store.entries or message.id in store.over]
             if taken or len({message.id for message in messages}) < len(messages):
                 raise JobExists(f"Job ids already in use: {', '.join(taken) or 'twice in one call'}.", ids=taken)
 
@@ -139,6 +142,7 @@ class MemoryBroker:
         """Yield dead letters of `queue`, oldest first. See `Broker.each_dead`."""
         with self._store.open() as store:
             letters = [entry.dead for entry in store.select(queue, "dead") if entry.dead is not None]
+            selection = _follow_merges(store, selection)
         ids = [letter.message.id for letter in letters]
         first = ids.index(after) + 1 if after in ids else 0
         yield from filter(selection.fits, letters[first:])
@@ -201,8 +205,14 @@ class MemoryBroker:
 
 
 def _select_dead(store: Store, queue: str, selection: Selection) -> list[Entry]:
-    dead = store.select(queue, "dead")
+    dead, selection = store.select(queue, "dead"), _follow_merges(store, selection)
     return [entry for entry in dead if entry.dead is not None and selection.fits(entry.dead)]
+
+
+def _follow_merges(store: Store, selection: Selection) -> Selection:
+    if selection.ids is None:
+        return selection
+    return replace(selection, ids=frozenset(entry.message.id for entry in map(store.find, selection.ids) if entry))
 
 
 def _cancel(store: Store, job_id: str) -> CancelAnswer:

@@ -79,7 +79,7 @@ class MemoryConsumer:
             plain = iter(lambda: store.next_ready(queues), None)
             return self._turns.take(
                 limit,
-                lambda room: self._hold(islice(gate.startable(store, queues), room)),
+                lambda room: self._hold(islice(gate.take(store, queues), room)),
                 lambda room: self._hold(islice(plain, room)),
             )
 

@@ -70,6 +70,15 @@ class Entry:
         is_kept = self.status != "done" or len(self.message.body) <= BODY_BYTES
         return self.message.body if is_kept and not self.message.is_private else None
 
+    @property
+    def holds_keys(self) -> bool:
+        """Whether it runs. A job that had expired at its start is only being buried."""
+        return self.status == "running" and not self.is_expired(self.started or 0)
+
+    def is_expired(self, now: int) -> bool:
+        """Tell whether a worker would bury it instead of running it."""
+        return self.message.expires is not None and self.message.expires < now
+
     def begin(self, receipt: int) -> Delivery:
         """Put it into somebody's hands."""
         self.delivery = delivery = Delivery(message=self.message, receipt=receipt, returns=self.returns)

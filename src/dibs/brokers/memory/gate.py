@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import replace
 
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
-from dibs.model.keys import Keys, bring_forward
+from dibs.model.keys import bring_forward, with_keys
 from dibs.model.message import now_ms
 
 
@@ -21,14 +22,15 @@ class MemoryGate:
     def report(self) -> GateReport:
         """Return what runs and what waits."""
         with self._store.open() as store:
-            return make_report(_groups(list(store.gated.values())), _declared(store), store.overrides)
+            return make_report(_groups(list(store.gated.entries.values())), _declared(store), store.overrides)
 
     def blockers(self, job_id: str) -> list[Blocker]:
         """Return the full keys of a waiting job."""
         with self._store.open() as store:
-            job = next(_groups(entry for entry, _ in _waiting(store) if entry.message.id == job_id), None)
-            running = _groups(entry for entry, _ in _holders(store))
-            return [] if job is None else find_blockers(job, running, _declared(store) | store.overrides)
+            if (entry := store.gated.entries.get(job_id)) is None or entry.status == "running":
+                return []
+            running = _groups(each for each in list(store.gated.entries.values()) if each.holds_keys)
+            return find_blockers(next(_groups([entry])), running, _declared(store) | store.overrides)
 
     def overrides(self) -> dict[str, int]:
         """Return the numbers that were set by hand."""
@@ -49,51 +51,41 @@ def merge(store: Store, call: Entry) -> str | None:
     """Merge a new call into a job of its key, and return that job's id. None if the call needs its own job."""
     if call.keys is None or not (unique := call.keys.unique):
         return None
-    now, paused = now_ms(), store.paused - {call.message.queue}
-    waiting = (entry for entry, keys in _waiting(store) if keys.unique == unique and not _is_expired(entry, now))
-    if alike := [entry for entry in waiting if entry.message.queue not in paused]:
-        job = min(alike, key=lambda entry: (max(entry.message.due or 0, now), entry.seq))
-        job.message = bring_forward(job.message, call.message)
+    now, alike = now_ms(), store.gated.find(unique)
+    if waiting := [entry for entry in alike if entry.status in {"ready", "delayed"} and not entry.is_expired(now)]:
+        job = min(waiting, key=lambda entry: (max(entry.message.due or 0, now), entry.seq))
+        job.keys = (job.keys or call.keys).with_queue(job.message.queue, call.message.queue)
+        job.message = with_keys(bring_forward(job.message, call.message), job.keys)
+        store.queues.add(call.message.queue)
         store.changed(job)
         return job.message.id
-    running = (entry for entry, keys in _holders(store) if keys.unique == unique and entry.cancel_asked is None)
+    running = (entry for entry in alike if entry.holds_keys and entry.cancel_asked is None)
     return next((entry.message.id for entry in running), None) if call.keys.skips else None
 
 
 def startable(store: Store, queues: Collection[str]) -> Iterator[Entry]:
-    """Yield the expired gated jobs of these queues, then those that may start together, best first."""
-    now, numbers = now_ms(), _declared(store) | store.overrides
-    used = Counter(key for _, keys in _holders(store) for key in keys.capacities(numbers))
-    waiting = [(entry, keys) for entry, keys in _waiting(store) if entry.message.queue in queues]
-    yield from (entry for entry, _ in waiting if _is_expired(entry, now))
-    for entry, keys in sorted(waiting, key=lambda each: (-each[0].message.priority, each[0].seq)):
-        capacities = keys.capacities(numbers)
-        has_room = all(used[key] < most for key, most in capacities.items())
-        if has_room and entry.status == "ready" and not _is_expired(entry, now):
-            used.update(capacities.keys())
-            yield entry
+    """Yield the expired gated jobs of these queues, then the best that may start. Start each before the next."""
+    while True:
+        now, waitlist = now_ms(), store.gated.waitlist()
+        waitlist.set_numbers(_declared(store) | store.overrides)
+        heads = [ticket for queue in queues if (ticket := waitlist.peek(queue, now))]
+        if not heads:
+            return
+        *_, job_id = min((not head.is_expired(now), -head.priority, head.place, head.token) for head in heads)
+        yield store.entries[job_id]
+
+
+def take(store: Store, queues: frozenset[str]) -> Iterator[Entry]:
+    """Like `startable`, but a job that only waits here for a merged call changes to that call's queue."""
+    for entry in startable(store, queues):
+        if entry.keys is not None and entry.message.queue not in queues:
+            entry.message = replace(entry.message, queue=min(queues.intersection(entry.keys.queues)))
+        yield entry
 
 
 def expiries(store: Store, queues: Collection[str]) -> list[int]:
-    """Return the times from which the waiting gated jobs of these queues count as expired."""
-    messages = [entry.message for entry, _ in _waiting(store) if entry.message.queue in queues]
-    return [message.expires + 1 for message in messages if message.expires is not None]
-
-
-def _is_expired(entry: Entry, now: int) -> bool:
-    return entry.message.expires is not None and entry.message.expires < now
-
-
-def _gated(store: Store, *statuses: str) -> list[tuple[Entry, Keys]]:
-    return [(each, each.keys) for each in list(store.gated.values()) if each.keys and each.status in statuses]
-
-
-def _waiting(store: Store) -> list[tuple[Entry, Keys]]:
-    return _gated(store, "ready", "delayed")
-
-
-def _holders(store: Store) -> list[tuple[Entry, Keys]]:
-    return [(entry, keys) for entry, keys in _gated(store, "running") if not _is_expired(entry, entry.started or 0)]
+    """Return the next time at which a gated job expires or becomes due, for each of these queues that has one."""
+    return [time for time in map(store.gated.waitlist().next_time, tuple(queues)) if time is not None]
 
 
 def _declared(store: Store) -> dict[str, int]:

@@ -87,7 +87,7 @@ class MemoryLedger:
             entry = store.find(id)
             ending = None if entry is None else entry.ending()
             if entry is not None and ending is None:
-                return store.watch(id)
+                return store.watch(entry.message.id)
         future: Future[Ending | None] = Future()
         future.set_result(Ending(status="forgotten") if entry is None and is_ours else ending)
         return future

@@ -10,8 +10,10 @@ from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 from dibs.brokers.memory.entry import Entry
+from dibs.brokers.memory.gate_index import GateIndex
 from dibs.brokers.memory.heap import Heap
 from dibs.brokers.schedules import ending_of
 from dibs.errors import UnknownQueue
@@ -51,8 +53,9 @@ class Store:
         self.entries: dict[str, Entry] = {}
         #: Jobs that are done or cancelled and not forgotten: apart, so that receiving never looks at them.
         self.over: dict[str, Entry] = {}
-        #: The unique and limited jobs that are not over.
-        self.gated: dict[str, Entry] = {}
+        #: The job of each merged call, by the call's id.
+        self.merges: WeakValueDictionary[str, Entry] = WeakValueDictionary()
+        self.gated = GateIndex()
         #: By queue: the other ready jobs by priority, and all delayed jobs by due time.
         self._ready: defaultdict[str, Heap] = defaultdict(Heap)
         self._delayed: defaultdict[str, Heap] = defaultdict(Heap)
@@ -101,7 +104,13 @@ class Store:
             consumer.wake()
 
     def find(self, job_id: str) -> Entry | None:
-        """Return a job, wherever it is in its life."""
+        """Return the job with this id, or else the job into which the call with this id was merged."""
+        if (entry := self._get(job_id)) is not None:
+            return entry
+        entry = self.merges.get(job_id)
+        return entry if entry is not None and self._get(entry.message.id) is entry else None
+
+    def _get(self, job_id: str) -> Entry | None:
         return self.entries.get(job_id) or self.over.get(job_id)
 
     def every(self) -> Iterator[Entry]:
@@ -140,9 +149,9 @@ class Store:
         message = entry.message
         self._leave_heap(message.id)
         if entry.keys is None or entry.is_over:
-            self.gated.pop(message.id, None)
+            self.gated.discard(message.id)
         else:
-            self.gated[message.id] = entry
+            self.gated.add(entry)
         if entry.status == "delayed":
             heap, rank = self._delayed[message.queue], message.due or 0
         elif entry.status == "ready" and entry.keys is None:
@@ -160,7 +169,7 @@ class Store:
         """Forget jobs at once; who waits for them is told so."""
         for entry in entries:
             self._leave_heap(entry.message.id)
-            self.gated.pop(entry.message.id, None)
+            self.gated.discard(entry.message.id)
             del self.entries[entry.message.id]
             self._tell(entry.message.id, Ending(status="forgotten"))
         return len(entries)

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dibs.brokers.contract import CancelAnswer
+from dibs.brokers.sqlite.gate import merges
 from dibs.ledger import forgetting
 from dibs.ledger.life import PRIVATE_NOTE
 from dibs.model.message import now_ms
@@ -64,11 +65,11 @@ class Requested(NamedTuple):
 
 def request(connection: sqlite3.Connection, ids: Sequence[str], *, prefix: str) -> Requested:
     """Have these jobs cancelled."""
-    now = now_ms()
-    answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
+    now, jobs = now_ms(), merges.resolve(connection, ids)
+    answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
     has_private = False
-    for job_id, state, receipt, private in connection.execute(_FIND, (json.dumps(list(ids)), prefix)).fetchall():
+    for job_id, state, receipt, private in connection.execute(_FIND, (json.dumps(list(answers)), prefix)).fetchall():
         if state >= _DEAD:
             answers[job_id] = "over"
             continue
@@ -77,6 +78,7 @@ def request(connection: sqlite3.Connection, ids: Sequence[str], *, prefix: str) 
         connection.execute(_ASK, (job_id, now))
         if state == _RUNNING:
             receipts.append(receipt)
+    answers = {given: answers[job_id] for given, job_id in jobs.items()}
     return Requested(answers, carry_out(connection), receipts, has_private)
 
 

@@ -71,8 +71,8 @@ ORDER BY priority DESC, seq LIMIT ?2
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
 _HOLD_PARKED = f"""
-UPDATE dibs_jobs SET state = 2, receipt = ?, started = ?, due = {DUE} WHERE seq IN (SELECT value FROM json_each(?))
-RETURNING {_COLUMNS}
+UPDATE dibs_jobs SET state = 2, receipt = ?, started = ?, queue = ?, due = {DUE}
+WHERE seq IN (SELECT value FROM json_each(?)) RETURNING {_COLUMNS}
 """  # noqa: S608
 #: `_READY` and `_HOLD` in one, which is faster for one job and slower for a hundred. It takes no job with keys, and
 #: nothing if the schema has changed or a job is due that may go first. Newer SQLite would turn an EXISTS for the
@@ -179,10 +179,10 @@ def claim(connection: sqlite3.Connection, queue: str, *, name: str, receipt: int
 
 
 def hold_parked(
-    connection: sqlite3.Connection, seqs: Sequence[int], *, name: str, receipt: int, now: int
+    connection: sqlite3.Connection, seqs: Sequence[int], *, queue: str, name: str, receipt: int, now: int
 ) -> list[Delivery]:
-    """Take the parked jobs that the gate chose at `now`."""
-    returned = connection.execute(_HOLD_PARKED, (receipt, now, msgspec.json.encode(seqs).decode())).fetchall()
+    """Take the parked jobs that the gate chose for this queue at `now`."""
+    returned = connection.execute(_HOLD_PARKED, (receipt, now, queue, msgspec.json.encode(seqs).decode())).fetchall()
     return to_deliveries(returned, name=name, receipt=receipt)
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite import deadlocks, rows
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
-from dibs.brokers.sqlite.gate import parking
+from dibs.brokers.sqlite.gate import merges, parking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.wake import Board
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain, JobExists, UsageError
@@ -35,8 +35,8 @@ _PATIENCE = 0.0001
 _LOOK_EVERY = 0.1
 
 ADD_QUEUE = "INSERT OR IGNORE INTO dibs_queues (name) VALUES (?)"
-# Served by the unique index of dibs_jobs.id.
-_TAKEN = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
+# Served by the unique index of dibs_jobs.id. The plus sign hides the column's type from a caller's converters.
+_TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 
 class Handover:
@@ -309,6 +309,7 @@ def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Hand
             for handover in alike:
                 rows.insert(connection, handover.others)
                 handover.merged = parking.admit(connection, handover.messages)
+                merges.store(connection, handover.merged)
                 stored = [message for message in handover.messages if message.id not in handover.merged]
                 rows.store_bodies(connection, stored)
                 rows.store_tags(connection, stored)

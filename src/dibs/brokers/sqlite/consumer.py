@@ -13,7 +13,7 @@ import msgspec
 
 from dibs.brokers.sqlite import cancels, claims
 from dibs.brokers.sqlite.depths import Depths
-from dibs.brokers.sqlite.gate import numbers, parking
+from dibs.brokers.sqlite.gate import merges, numbers, parking
 from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
@@ -100,7 +100,7 @@ class SqliteConsumer:
             self._connection = store.connect(synchronous="NORMAL")
         self._claimer = Claimer(self._connection, prefix)
         try:
-            self._index_parked()
+            self._repair_gate()
             self._membership = Membership(store, self._connection, board, waiters, self._queues)
         except BrokerError:
             store.disconnect(self._connection)
@@ -249,12 +249,15 @@ class SqliteConsumer:
         finally:
             self._store.disconnect(self._connection)
 
-    def _index_parked(self) -> None:
+    def _repair_gate(self) -> None:
+        """Catch up with the jobs that an older version has moved here or removed."""
         with self._store.read():
-            ids = parking.find_unindexed(self._connection, self._queues_json)
-        for first in range(0, len(ids), _PROMOTED_AT_ONCE):
-            with self._store.write(self._connection, size=_PROMOTED_AT_ONCE * 256):
-                parking.park(self._connection, ids[first : first + _PROMOTED_AT_ONCE])
+            unindexed = parking.find_unindexed(self._connection, self._queues_json)
+            orphans = merges.find_orphans(self._connection)
+        for repair, ids in ((parking.park, unindexed), (merges.remove_orphans, orphans)):
+            for first in range(0, len(ids), _PROMOTED_AT_ONCE):
+                with self._store.write(self._connection, size=_PROMOTED_AT_ONCE * 256):
+                    repair(self._connection, ids[first : first + _PROMOTED_AT_ONCE])
 
     def _declare(self) -> None:
         with self._store.write(self._connection):

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from dibs.brokers.sqlite import rows
-from dibs.brokers.sqlite.gate import parking
+from dibs.brokers.sqlite.gate import merges, parking
 from dibs.brokers.sqlite.store import Store
 from dibs.ledger import forgetting, tables, tags
 from dibs.model.selection import Selection
@@ -168,6 +168,8 @@ class DeadLetters:
 
     def _named(self, parameters: dict[str, object], ids: list[str]) -> Iterator[list[Any]]:
         """Yield the rows of these ids in batches, oldest first."""
+        with self._lend() as connection, self._store.read():
+            ids = list(set(merges.resolve(connection, ids).values()))
         found = []
         for first in range(0, len(ids), BATCH):
             part = json.dumps(ids[first : first + BATCH])

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.sqlite import counts
+from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Standing, Worker, examine, snapshot_path
 from dibs.brokers.sqlite.opened import Opened
 from dibs.ledger import history, tables
@@ -55,13 +56,16 @@ class SqliteLedger:
         """Return all that is known of a job. See `Ledger.job`."""
         with self._open().snapshot() as connection:
             found = tables.job(connection, id, prefix=self._prefix)
+            found = found or tables.job(connection, merges.resolve(connection, [id])[id], prefix=self._prefix)
             return None if found is None else _with_workers(connection, [found])[0]
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._open().snapshot() as connection:
-            found = tables.find(connection, ids, prefix=self._prefix)
-            return {info.id: info for info in _with_workers(connection, found)}
+            jobs = merges.resolve(connection, ids)
+            infos = _with_workers(connection, tables.find(connection, set(jobs.values()), prefix=self._prefix))
+        found = {info.id: info for info in infos}
+        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the jobs that are meant, newest first. See `Ledger.jobs`."""
@@ -98,7 +102,13 @@ class SqliteLedger:
 
         A job of this process that is not there is over: it was handed over.
         """
-        return self._open().waiting(self._prefix).watch(id, is_ours=is_ours)
+        waiting = self._open().waiting(self._prefix)
+        future = waiting.watch(id, is_ours=is_ours)
+        if not future.done() or future.exception() or future.result() not in (None, Ending(status="forgotten")):
+            return future
+        with self._open().snapshot() as connection:
+            job_id = merges.resolve(connection, [id])[id]
+        return future if job_id == id else waiting.watch(job_id, is_ours=is_ours)
 
     def workers(self) -> list[WorkerInfo]:
         """Return what each worker that is alive last said of itself. See `Ledger.workers`."""
@@ -121,7 +131,9 @@ class SqliteLedger:
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over."""
         with self._open().snapshot() as connection:
-            return tables.endings(connection, ids, prefix=self._prefix)
+            jobs = merges.resolve(connection, ids)
+            found = tables.endings(connection, set(jobs.values()), prefix=self._prefix)
+        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what was recorded by minute and queue. See `Ledger.minutes`."""

@@ -21,20 +21,22 @@ from dibs.ledger.tables import IS_PARKED
 _AT_ONCE = 2000
 
 #: The header is NULL for a stale row.
-_WITH_JOB = f"LEFT JOIN dibs_jobs ON seq = place AND queue = of_queue AND {IS_PARKED}"
+_WITH_JOB = f"LEFT JOIN dibs_jobs ON seq = place AND (queue = of_queue OR instr(headers, unique_key)) AND {IS_PARKED}"
 _IS_ACTIVE = "NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)"
 # Served by dibs_waiting_line, with one lookup per line.
 _FIRST = "SELECT place FROM dibs_waiting WHERE of_queue = ?1 AND line {} ORDER BY line, rank DESC, place LIMIT 1"
 _HEADS = f"""
 WITH RECURSIVE heads AS (
-    SELECT rank, place, line, of_queue FROM dibs_waiting WHERE place = ({_FIRST.format(">= ''")}) AND {_IS_ACTIVE}
+    SELECT rank, place, line, of_queue, unique_key FROM dibs_waiting
+    WHERE of_queue = ?1 AND place = ({_FIRST.format(">= ''")}) AND {_IS_ACTIVE}
     UNION ALL
-    SELECT next.rank, next.place, next.line, next.of_queue
-    FROM heads CROSS JOIN dibs_waiting AS next ON next.place = ({_FIRST.format("> heads.line")}))
-SELECT -rank, place, {HEADER}, of_queue, line FROM heads {_WITH_JOB}
+    SELECT next.rank, next.place, next.line, next.of_queue, next.unique_key
+    FROM heads CROSS JOIN dibs_waiting AS next
+    ON next.of_queue = ?1 AND next.place = ({_FIRST.format("> heads.line")}))
+SELECT -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x''), of_queue, line FROM heads {_WITH_JOB}
 """  # noqa: S608 -- of constants
 _PAGE = f"""
-SELECT -rank, place, {HEADER} FROM dibs_waiting {_WITH_JOB}
+SELECT -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM dibs_waiting {_WITH_JOB}
 WHERE of_queue = ? AND line = ? ORDER BY rank DESC, place LIMIT ? OFFSET ?
 """  # noqa: S608
 _HELD = f"SELECT {HEADER} FROM {HOLDERS}"  # noqa: S608
@@ -56,8 +58,8 @@ ORDER BY deadline LIMIT ?
 # Served by the primary key.
 _MOVE = "UPDATE dibs_waiting SET line = ? WHERE place IN (SELECT value FROM json_each(?))"
 
-#: The negative priority, the `seq` and the header of a job.
-_Row = tuple[int, int, bytes | None]
+#: A job's negative priority, its `seq`, whether this is not its own queue, and its header.
+_Row = tuple[int, int, int, bytes]
 
 
 class Choice(NamedTuple):
@@ -149,7 +151,7 @@ class _Lines:
         heap = [(*row, queue, line, self._rest(queue, line, wanted)) for *row, queue, line in self._heads]
         heapq.heapify(heap)
         while heap:
-            _, seq, header, queue, line, rest = heapq.heappop(heap)
+            _, seq, _, header, queue, line, rest = heapq.heappop(heap)
             capacities = self._capacities(header)
             most = capacities.get(line)
             if most is None or self._used[line] < most:

@@ -74,7 +74,7 @@ class Claimer:
         got = []
         for queue, seqs in choice.seqs.items():
             name = queue.removeprefix(self._prefix)
-            got += claims.hold_parked(self._connection, seqs, name=name, receipt=receipt, now=now)
+            got += claims.hold_parked(self._connection, seqs, queue=queue, name=name, receipt=receipt, now=now)
         self.has_more |= choice.is_cut
         self._is_flowing = len(got) == limit
         return got

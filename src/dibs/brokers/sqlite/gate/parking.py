@@ -23,9 +23,11 @@ HOLDERS = "dibs_jobs WHERE state = 2 AND receipt >= 1 << 40 AND headers NOTNULL 
 #: If this many jobs of one key are parked together, they go straight to its line, and no claim has to move them.
 _LONG_LINE = 1000
 
+# A plus sign hides a result column's type from the converters of the connection of `enqueue_in`.
 # Served by the index of the ids.
 _FIND = f"""
-SELECT seq, {HEADER} FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +state < 2 AND headers NOTNULL
+SELECT +seq, +queue, {HEADER} FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND +state < 2 AND headers NOTNULL
 """  # noqa: S608 -- of constants
 _DROP_CALL = "DELETE FROM dibs_jobs WHERE id = ?"
 # Served by the primary keys.
@@ -34,7 +36,7 @@ UPDATE dibs_jobs SET state = 1, due = {PARKED} + max(0, min(ifnull({DUE}, 0), {P
 """  # noqa: S608
 _INDEX = f"""
 INSERT OR REPLACE INTO dibs_waiting (place, of_queue, rank, unique_key, not_before, deadline, line)
-SELECT seq, queue, priority, nullif(?2, ''), due - {PARKED}, expires, iif(due - {PARKED} <= ?4, ?3, NULL)
+SELECT seq, ?5, priority, nullif(?2, ''), due - {PARKED}, expires, iif(due - {PARKED} <= ?4, ?3, NULL)
 FROM dibs_jobs WHERE seq = ?1
 """  # noqa: S608
 _UNINDEX = "DELETE FROM dibs_waiting WHERE place IN (SELECT value FROM json_each(?))"
@@ -43,15 +45,15 @@ _BRING_FORWARD = f"""
 UPDATE dibs_jobs SET due = min(due, {PARKED} + ?), priority = max(priority, ?), expires = max(expires, ?)
 WHERE seq = ?
 """  # noqa: S608
+_SET_KEYS = f"""UPDATE dibs_jobs SET headers = json_set(headers, '$."{KEYS}"', json(?)) WHERE seq = ?"""  # noqa: S608
 # Served by dibs_waiting_unique.
 _WAITING = f"""
-SELECT seq, id FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
+SELECT +seq, +id, +queue, {HEADER}, (SELECT +queue FROM dibs_jobs WHERE id = ?3)
+FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
 WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1)
-AND (NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = of_queue AND paused = 1)
-     OR of_queue = (SELECT queue FROM dibs_jobs WHERE id = ?3))
 ORDER BY max(not_before, ?2), seq LIMIT 1
 """  # noqa: S608
-_RUNNING = f"SELECT id, {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
+_RUNNING = f"SELECT +id, {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
 # Served by dibs_waiting_line.
 _BLOCKED_QUEUES = """
 SELECT name FROM dibs_queues WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
@@ -96,9 +98,13 @@ def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
 
 def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | None:
     now = now_ms()
-    for seq, job_id in connection.execute(_WAITING, (keys.unique, now, call.id)).fetchall():
+    for seq, job_id, queue, header, called in connection.execute(_WAITING, (keys.unique, now, call.id)).fetchall():
+        prefix, before = called.removesuffix(call.queue), decode_keys(header) or keys
+        own = queue.removeprefix(prefix)
+        if (after := before.with_queue(own, call.queue)) is not before:
+            connection.execute(_SET_KEYS, (msgspec.json.encode(after).decode(), seq))
         connection.execute(_BRING_FORWARD, (max(0, call.due or 0), call.priority, call.expires, seq))
-        connection.execute(_INDEX, (seq, keys.unique, "", now))
+        connection.executemany(_INDEX, [(seq, keys.unique, "", now, prefix + name) for name in after.waits_in(own)])
         return str(job_id)
     return None
 
@@ -106,14 +112,24 @@ def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | Non
 def park(connection: Database, ids: Sequence[str]) -> None:
     """Park the gated jobs among these. This must follow each statement that makes a job ready or delayed."""
     rows = connection.execute(_FIND, (json.dumps(ids),)).fetchall() if ids else []
-    gated = sorted((seq, keys.unique, keys.limit_key) for seq, header in rows if (keys := decode_keys(header)))
+    gated = sorted((seq, queue, keys) for seq, queue, header in rows if (keys := decode_keys(header)))
     if not gated:
         return
-    now, counts = now_ms(), Counter(key for _, _, key in gated)
+    now, counts = now_ms(), Counter(keys.limit_key for _, _, keys in gated)
     connection.executemany(_PARK, [(seq,) for seq, _, _ in gated])
-    connection.executemany(
-        _INDEX, [(seq, unique, key if counts[key] >= _LONG_LINE else "", now) for seq, unique, key in gated]
-    )
+    unindex(connection, [seq for seq, _, _ in gated])  # stale rows of other queues
+    places = [
+        (seq, keys.unique, keys.limit_key if counts[keys.limit_key] >= _LONG_LINE else "", now, queue)
+        for seq, own, keys in gated
+        for queue in _stored_queues(own, keys)
+    ]
+    connection.executemany(_INDEX, places)
+
+
+def _stored_queues(own: str, keys: Keys) -> list[str]:
+    """Return the queues in which a job waits, with the namespace that its own queue has."""
+    names = [name for name in keys.queues if f".{own}".endswith(f".{name}")]
+    return [own.removesuffix(max(names, key=len)) + name for name in keys.queues] if names else [own]
 
 
 def gated_ids(messages: Iterable[Message]) -> list[str]:
@@ -121,7 +137,7 @@ def gated_ids(messages: Iterable[Message]) -> list[str]:
     return [message.id for message in messages if KEYS in message.headers and read_keys(message.headers)]
 
 
-def unindex(connection: sqlite3.Connection, seqs: Sequence[int]) -> None:
+def unindex(connection: Database, seqs: Sequence[int]) -> None:
     """Remove jobs that are no longer parked from `dibs_waiting`."""
     connection.execute(_UNINDEX, (json.dumps(seqs),))
 

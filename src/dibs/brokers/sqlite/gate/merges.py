@@ -1,0 +1,41 @@
+"""The table `dibs_merges`, which leads from the id of a merged call to its job for as long as that job is kept."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Collection, Mapping
+
+from dibs.ledger.schema import Database
+
+_STORE = "INSERT OR REPLACE INTO dibs_merges (call, job) VALUES (?, ?)"
+# Served by the primary key and the index of the ids.
+_RESOLVE = """
+SELECT call, job FROM dibs_merges
+WHERE call IN (SELECT value FROM json_each(?)) AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = call)
+"""
+# Served by dibs_merges_into and the index of the ids.
+_IS_ORPHAN = "NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"
+_ORPHANS = f"SELECT job FROM dibs_merges GROUP BY job HAVING {_IS_ORPHAN}"  # noqa: S608 -- of constants
+_REMOVE = f"DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?)) AND {_IS_ORPHAN}"  # noqa: S608
+
+
+def store(connection: Database, merged: Mapping[str, str]) -> None:
+    """Record the job of each merged call."""
+    if merged:
+        connection.executemany(_STORE, merged.items())
+
+
+def resolve(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, str]:
+    """Return the id of the job for each id. That is the id itself, unless it belongs only to a merged call."""
+    return {each: each for each in ids} | dict(connection.execute(_RESOLVE, (json.dumps(list(ids)),)))
+
+
+def find_orphans(connection: sqlite3.Connection) -> list[str]:
+    """Return the jobs that an older version removed without their calls."""
+    return [job_id for (job_id,) in connection.execute(_ORPHANS)]
+
+
+def remove_orphans(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+    """Delete the calls of these jobs, unless a job has the id again."""
+    connection.execute(_REMOVE, (json.dumps(list(ids)),))
