@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
 from dibs.brokers.waitlist import Ticket
-from dibs.model.keys import Keys, read_keys
+from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.message import Message
 
 #: The owner asks the server for no more jobs once it holds this many, or this many bytes.
@@ -114,7 +114,8 @@ class Backlog:
         """Return a job's whole message."""
         (payload,) = self._payloads.execute(_SELECT, (job.row,)).fetchone()
         body, headers, properties, error = msgspec.msgpack.decode(payload)
-        return replace(job.message, body=body, headers=headers, properties=properties, error=error)
+        message = replace(job.message, body=body, headers=headers, properties=properties, error=error)
+        return with_keys(message, job.keys) if job.keys.queues else message
 
     def find(self, job_id: str) -> list[GatedJob]:
         """Return the jobs with this id."""

@@ -35,7 +35,7 @@ class Dispatcher:
         workers = [peer for peer in peers if peer.report.offer.takes is None]
         self._release(workers, now)
         queues = _queues_of(workers)
-        startable = {ticket.queue for ticket in self._heads(queues, now)}
+        startable = {queue for queue in queues if self._waitlist.peek(queue, now) is not None}
         for peer in workers:
             _hint(peer, has_more=not startable.isdisjoint(peer.report.offer.queues))
         if self._budget <= 0:
@@ -65,13 +65,17 @@ class Dispatcher:
         """Give the best job whose keys have room to the worker with the most room, until one of them runs out."""
         while self._budget > 0:
             workers = [peer for peer in workers if peer.room > 0]
-            heads = self._heads(_queues_of(workers), now)
+            heads = self._heads(queues := _queues_of(workers), now)
             if not heads:
                 return
             ticket = min(heads, key=lambda head: (-head.priority, head.place))
-            serving = (peer for peer in workers if ticket.queue in peer.report.offer.queues)
+            job, queue = self._backlog.jobs[ticket.token], ticket.queue
+            if queue not in queues:
+                queue = min(queues.intersection(ticket.keys.queues))
+                job.message = replace(job.message, queue=queue)
+            serving = (peer for peer in workers if queue in peer.report.offer.queues)
             peer = max(serving, key=lambda peer: peer.room)
-            self._assign(peer, self._backlog.jobs[ticket.token], needs_keys=not ticket.is_expired(now))
+            self._assign(peer, job, needs_keys=not ticket.is_expired(now))
 
     def _heads(self, queues: Iterable[str], now: int) -> list[Ticket]:
         return [ticket for queue in queues if (ticket := self._waitlist.peek(queue, now)) is not None]

@@ -302,8 +302,7 @@ class Owner:
     def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
         if not (call.is_call and call.keys.unique) or call.token in self.roster.holders:
             return None
-        paused = self._control.paused - {call.message.queue}
-        while (ticket := self._waitlist.find_waiting(call.keys.unique, now, paused)) is not None:
+        while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
             waiting = self._backlog.jobs[ticket.token]
             if not self._was_cancelled(waiting, before=call):
                 return waiting
@@ -319,6 +318,8 @@ class Owner:
         message, is_waiting = self._backlog.load(call), target.token not in self.roster.holders
         if is_waiting:
             target.message = bring_forward(target.message, message)
+            for queue in call.keys.waits_in(message.queue):
+                target.keys = target.keys.with_queue(target.message.queue, queue)
             self._line_up(target.token)
         job, called = target.message, max(call.place // 1_000_000, message.enqueued or 0)
         merged = Merged(message.id, job.id, max(now, called), job.due, job.priority, job.expires)
