@@ -30,7 +30,7 @@
         ├── LedgerUnavailable   this broker keeps no ledger, or does not let this user read it
         └── ReceiptLost         the delivery no longer belongs to this worker
 
-The control signals `Retry`, `Bury` and `JobTimeout` are not among them; they are in `outcome.py`.
+`Retry`, `Bury`, `JobTimeout` and `JobCancelled` end a running task. They derive from `BaseException` instead.
 """
 
 from __future__ import annotations
