@@ -1,11 +1,11 @@
-"""Delay, burst, idle cost and start of schedules: `python -m bench.features.schedules [--quick]`."""
+"""Delay, burst and idle cost of schedules: `python -m bench.features.schedules [--quick]`."""
 
 import io
 import resource
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout
 from pathlib import Path
 
@@ -20,37 +20,36 @@ from tests.schedules.fleet import Fleet, owner_of
 from tests.waiting import until
 
 _COUNT, _IDLE = (500, 2) if "--quick" in sys.argv else (10_000, 10)
-_DAY = 86_400_000
+DAY = 86_400_000
 
 
-def main() -> None:
+def report(measure: Callable[[Fleet], Iterator[str]]) -> None:
     """Measure on each broker."""
     with tempfile.TemporaryDirectory() as folder:
-        _report("SQLite", f"sqlite:///{folder}/dibs.db", Path(folder))
+        _report(measure, "SQLite", f"sqlite:///{folder}/dibs.db", Path(folder))
         with Node(Path(folder)) as node:
             node.start()
-            _report("RabbitMQ", node.url, Path(folder))
+            _report(measure, "RabbitMQ", node.url, Path(folder))
 
 
-def _report(name: str, url: str, folder: Path) -> None:
+def _report(measure: Callable[[Fleet], Iterator[str]], name: str, url: str, folder: Path) -> None:
     out = sys.stdout
     with redirect_stdout(io.StringIO()), Fleet(url, folder) as fleet:  # hides the workers' logs
-        for line in _measure(fleet):
+        for line in measure(fleet):
             print(f"{name}: {line}", file=out, flush=True)
 
 
 def _measure(fleet: Fleet) -> Iterator[str]:
     app, store = fleet.app, fleet.app.broker.schedules
     app.queue("unread")
-    begin = time.monotonic()
     first = fleet.start().wait_ready()
-    first_start, memory = time.monotonic() - begin, _megabytes(first.pid)
+    memory = _megabytes(first.pid)
 
     app.schedules.put("model", Every(days=1), fleet.note.using(queue="unread").prepare())
     model, now, hour = store.read("model")[0].definition, now_ms(), (time.gmtime().tm_hour + 12) % 24
     app.schedules.remove("model")
     daily = [replace(model, name=f"s{each}", times=(f"{each % 60} {hour} * * *", "UTC")) for each in range(_COUNT)]
-    past = tuple(Tick(now - days * _DAY, "done") for days in range(HISTORY, 0, -1))
+    past = tuple(Tick(now - days * DAY, "done") for days in range(HISTORY, 0, -1))
     store.change([Restore(each.name, replace(Record.new(each, now), ticks=past)) for each in daily])
     _wait_until_planned(fleet)
     cpu = _cpu_seconds(first.pid)
@@ -58,10 +57,7 @@ def _measure(fleet: Fleet) -> Iterator[str]:
     load, more = (_cpu_seconds(first.pid) - cpu) / _IDLE, _megabytes(first.pid) - memory
     yield f"idle with {_COUNT:,} daily schedules: {load:.2%} of a core, {more:.0f} MB more (target 0.5 %, 50 MB)"
 
-    begin = time.monotonic()
     workers = [first, fleet.start().wait_ready()]
-    yield f"start: {time.monotonic() - begin:.2f} s after {_COUNT * HISTORY:,} ticks, {first_start:.2f} s without any"
-
     app.schedules.put("often", Every(seconds=1, catch_up="all", overlap=True), fleet.note.prepare())
     time.sleep(2)
     usual = max(_delay(fleet) for _ in range(3))
@@ -102,4 +98,4 @@ def _megabytes(pid: int) -> float:
 
 
 if __name__ == "__main__":
-    main()
+    report(_measure)

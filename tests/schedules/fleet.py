@@ -22,7 +22,8 @@ class Fleet(ExitStack):
         self.note = self.app.task(name="tests.schedules.program.note")(lambda: None)
         self.is_rabbitmq = url.startswith("amqp")
         self._folder = folder
-        (folder / "runs").touch()
+        self.runs_file = folder / "runs"
+        self.runs_file.write_text("")
 
     def start(self, schedules="", *arguments, query="", python=sys.executable):
         env = {
@@ -35,7 +36,7 @@ class Fleet(ExitStack):
         return self.enter_context(Worker(*command, directory=self._folder / "logs", env=env, python=python))
 
     def runs(self):
-        return Counter((self._folder / "runs").read_text().split())
+        return Counter(self.runs_file.read_text().split())
 
     def wait_for_ticks(self, *names):
         """Wait until each of these schedules has decided a tick that is in the future now."""
