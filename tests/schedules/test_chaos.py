@@ -8,6 +8,7 @@ from dibs import BrokerBusy
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.chaos import ticks as chaos_ticks
 from dibs.chaos.plan import Plan
+from dibs.chaos.server import Outage
 from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN
 from dibs.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
@@ -26,7 +27,7 @@ def ticks(stage, monkeypatch):
 
 
 @on("sqlite")
-def test_a_vanished_tick_is_lost_but_ticks_beyond_the_catch_up_are_not(stage, ticks):
+def test_ticks_beyond_the_catch_up_are_lost_unless_the_broker_was_down_for_as_long(stage, ticks):
     app, vanished = stage.app(stage.world.open(namespace=NAMESPACE)), "run-0@2030-01-07T00:00:32Z"
     stage.tick(app, seconds=3)
     app.broker.cancel([vanished])
@@ -36,8 +37,9 @@ def test_a_vanished_tick_is_lost_but_ticks_beyond_the_catch_up_are_not(stage, ti
 
     until(lambda: not ticks.collect() and ticks.progress == 82)
 
-    assert ticks.report().lost == [vanished]
-    assert (ticks.report().due, ticks.report().beyond_catch_up) == (83, 70)
+    assert len(ticks.report().lost) == 71
+    assert len(ticks.report([Outage(0, 5), Outage(20, 25)]).lost) == 61
+    assert ticks.report([Outage(0, 160)]) == TickReport(due=83, lost=[vanished], beyond_catch_up=70)
 
 
 @on("sqlite")

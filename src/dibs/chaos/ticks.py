@@ -9,12 +9,14 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import closing, suppress
 
 import msgspec
 
 from dibs.app import Dibs
 from dibs.chaos.plan import Plan
+from dibs.chaos.server import Outage
 from dibs.chaos.tasks import NAMESPACE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable
 from dibs.model.message import now_ms
@@ -41,7 +43,7 @@ class TickReport(msgspec.Struct, frozen=True):
     due: int = 0
     lost: list[str] = []
     twice: list[str] = []
-    #: Further ticks that rightly got no job, because no worker could enqueue them in time.
+    #: Further ticks that rightly got no job, because the broker was down for too long.
     beyond_catch_up: int = 0
 
 
@@ -98,9 +100,9 @@ class Ticks:
             self._report = self._compare()
         return not self._report.lost
 
-    def report(self) -> TickReport:
-        """Return what `collect` has found."""
-        return self._report
+    def report(self, outages: Sequence[Outage] = ()) -> TickReport:
+        """Return what `collect` has found. Each second of an outage excuses one tick beyond each catch-up."""
+        return self._compare(sum((each.until or time.monotonic()) - each.at for each in outages))
 
     def purge(self) -> None:
         """Remove all schedules and their jobs, also those of an earlier run."""
@@ -113,17 +115,17 @@ class Ticks:
         """Close the connections."""
         self._app.close()
 
-    def _compare(self) -> TickReport:
-        """Count a tick without a job as lost, unless the schedule's next job began a full catch-up."""
+    def _compare(self, excused: float = math.inf) -> TickReport:
+        """Count a tick without a job as lost, except `excused` per schedule that precede a full catch-up."""
         found, beyond, lost = 0, 0, list[str]()
         latest = max([self._end, *self._enqueued.values()]) // _SECOND * _SECOND
         for name, created in self._created.items():
-            is_beyond = False
+            is_beyond, most = False, beyond + excused
             for tick in range(latest, created, -_SECOND):
                 if (job_id := tick_id(name, tick)) in self._enqueued:
                     is_beyond = self._enqueued[job_id] - tick >= _FULL_CATCH_UP
                     found += tick <= self._end
-                elif is_beyond:
+                elif is_beyond and beyond < most:
                     beyond += tick <= self._end
                 elif tick <= self._end:
                     lost.append(job_id)
