@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from tests.cli.test_limits import open_app
-from tests.stored_schedules import record, store, store_each_status
+from tests.stored_schedules import TICKS, record, store, store_each_status
 from tests.waiting import until
 
 
@@ -77,3 +77,9 @@ def test_a_name_may_be_padded_or_be_the_short_name_of_its_task(shell, app):
     ran = shell.ok("schedules", "pause", " daily ", "--url", app.url, "digest", "late ", "daily\r")
 
     assert ran.out == "paused daily\npaused shop.digest\npaused late \n"
+
+
+def test_alternating_outcomes_do_not_widen_the_list(shell, app):
+    store(app, record("slow", ticks=TICKS[-2:] * 5))
+
+    assert " 1 skipped, 1 done, 1 skipped, 1 done, … " in shell.ok("schedules").out

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 #: Characters of an error in the list.
 _ERROR_WIDTH = 80
+#: The most streaks of ticks with the same outcome in the list.
+_STREAKS = 4
 
 _DESCRIPTION = """\
 List the schedules with their rule, next time and last ticks, newest first.
@@ -217,14 +219,16 @@ def _in_utc(moment: dt.datetime | None) -> str | None:
 
 
 def _row(schedule: ScheduleInfo, now: int) -> dict[str, Any]:
-    streaks = [(status, len(list(alike))) for status, alike in groupby(tick.status for tick in schedule.ticks)]
+    streaks = [f"{len(list(alike))} {status}" for status, alike in groupby(tick.status for tick in schedule.ticks)]
+    if len(streaks) > _STREAKS:
+        streaks[_STREAKS:] = ["…"]
     return {
         "name": schedule.name,
         "status": status_of(schedule, now),
         "rule": format_rule(schedule) or "-",
         "zone": schedule.zone,
         "next": format_time(schedule.next_at, schedule) if schedule.next_at else "-",
-        "last ticks": ", ".join(f"{length} {status}" for status, length in streaks) or "-",
+        "last ticks": ", ".join(streaks) or "-",
     }
 
 
