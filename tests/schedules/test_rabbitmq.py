@@ -1,5 +1,6 @@
 """The log, the owner and its crash points on RabbitMQ."""
 
+import asyncio
 import math
 import re
 import shlex
@@ -10,7 +11,7 @@ import pytest
 
 from dibs import BadOption, Every, Limit
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, store, tracker
+from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, owner, store, topology, tracker
 from dibs.brokers.rabbitmq.schedules.state import Elected, Staged, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
@@ -42,9 +43,9 @@ def publish(world, queue, body, **properties):
         channel.basic_publish(world.stored("dibs"), world.stored(queue), body, pika.BasicProperties(**properties))
 
 
-def count_calls(monkeypatch, owner, name):
-    calls, original = [], getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *arguments: calls.append(1) or original(*arguments))
+def count_calls(monkeypatch, target, name):
+    calls, original = [], getattr(target, name)
+    monkeypatch.setattr(target, name, lambda *arguments: calls.append(1) or original(*arguments))
     return calls
 
 
@@ -155,6 +156,67 @@ def test_a_backlog_in_the_ledger_delays_only_the_ticks_that_depend_on_it(stage, 
 
     until(lambda: len(stored(app)["note"].ticks) == 2)
     assert history(app, "single") == ["00:01 waiting"]
+
+
+def test_a_candidate_takes_over_although_the_ballot_was_lost(stage, monkeypatch):
+    async def lose(_):
+        monkeypatch.setattr(candidacy._Ballots, "cast", cast)
+
+    app, cast = stage.app(schedule=MINUTELY), candidacy._Ballots.cast
+    monkeypatch.setattr(candidacy._Ballots, "cast", lose)
+    monkeypatch.setattr(candidacy, "_RENEW_EVERY", 0.5)
+
+    stage.start(app)
+
+    until(lambda: "note" in stored(app))
+
+
+def test_a_worker_that_was_unreachable_for_a_moment_keeps_its_schedules(stage, monkeypatch):
+    monkeypatch.setattr(owner, "_RECONNECT_GRACE", math.inf)
+    first, second = stage.app(), stage.app(schedule=MINUTELY)
+    first.schedules.put("other", MINUTELY, first.note.prepare())
+    stage.start(first)
+    until(lambda: state(first).owner)
+    stage.start(second)
+    until(lambda: "note" in stored(first))
+    monkeypatch.setattr(owner, "member_name", lambda *_: "unbound")
+    until(lambda: stored(first)["note"].is_asleep)
+
+    monkeypatch.setattr(owner, "member_name", topology.member_name)
+
+    until(lambda: not stored(first)["note"].is_asleep)
+
+
+def test_a_search_that_gets_no_answer_ends_the_term(stage, monkeypatch):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    app = stage.app(schedule=MINUTELY)
+    stage.tick(app)
+    stage.tick(app, minutes=1)
+    terms = count_calls(monkeypatch, tracker.Tracker, "close")
+    stage.advance(minutes=1)
+
+    with monkeypatch.context() as silence:
+        silence.setattr(tracker, "_STUCK", 0.1)
+        silence.setattr(tracker.Tracker, "_find_missing", hang)
+        stage.start(app)
+        until(lambda: terms)
+
+    until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
+
+
+def test_a_successor_on_another_node_does_not_assume_that_an_unconfirmed_job_is_stored(stage):
+    url = re.sub(r"@([^/]+)", r"@\1,\1", stage.world.url)
+    app = stage.app(connect(f"{url}?ledger=off", namespace=stage.world.namespace))
+    app.schedules.put("note", OVERLAPPING, app.note.prepare())
+    stage.start(app)
+    stage.until(lambda: stored(app)["note"].wake)
+    decision = plan(stored(app)["note"], now=now_ms() + 60_000, up_since=0)
+
+    app.broker.schedules.change([decision, Staged(FIRST, "sent")])
+
+    assert stage.drain(app, 1) == [FIRST]
 
 
 def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeypatch):

@@ -29,7 +29,7 @@ from dibs.schedules.members import Member
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-#: Seconds between two ballots of the owner. Holding one for long would reach the server's consumer timeout.
+#: Seconds between two ballots of a worker. Holding one for long would reach the server's consumer timeout.
 _RENEW_EVERY = 15.0
 #: Seconds after which a step that the server does not finish is tried again on a new connection.
 _STEP_TIMEOUT = 60.0
@@ -75,14 +75,19 @@ class Candidacy:
         self._token = token
         async with asyncio.timeout(_STEP_TIMEOUT):
             await self._prepare(connection)
-            outbox = await Outbox.open(connection, receiver.topology.copy(), has_ledger=receiver.has_ledger)
+            outbox = await Outbox.open(
+                connection,
+                receiver.topology.copy(),
+                has_ledger=receiver.has_ledger,
+                is_cluster=len(receiver.address.hosts) > 1,
+            )
             ballots = _Ballots(outbox.channel, self._names)
             await topology.declare_member(outbox.channel, self._names, token)
             await subscribe(outbox.channel, topology.election_name(self._names), ballots.receive)
             await announce(connection, self._names, Joined(token, self._member))
             await ballots.cast()
         if not self._member.is_burst:
-            await ballots.received.wait()
+            await _first_of(ballots.received.wait(), ballots.keep_casting())
         async with asyncio.timeout(_STEP_TIMEOUT):
             log = await ScheduleLog.open(connection, self._names)
             await log.flush()
@@ -121,6 +126,12 @@ class _Ballots:
     async def cast(self) -> None:
         await publish(self._channel.connection, [envelope_to(self._names, topology.election_name(self._names))])
 
+    async def keep_casting(self) -> None:
+        """Replace a ballot that a purge or a crash has lost. Otherwise a new owner would wait for ever."""
+        while True:
+            await asyncio.sleep(_RENEW_EVERY)
+            await self.cast()
+
     async def renew(self) -> None:
         """Raise TimeoutError if a ballot does not arrive: a partition can replace an owner without telling it."""
         while True:
@@ -131,7 +142,7 @@ class _Ballots:
                 await self.received.wait()
 
 
-async def _first_of(*coroutines: Coroutine[Any, Any, None]) -> None:
+async def _first_of(*coroutines: Coroutine[Any, Any, object]) -> None:
     """Run coroutines until one returns or raises."""
     tasks = [asyncio.create_task(each) for each in coroutines]
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Sequence
 
@@ -41,13 +42,14 @@ class Outbox:
 
     _publisher: Publisher[Message | None]
 
-    def __init__(self, topology: Topology, *, has_ledger: bool) -> None:
+    def __init__(self, topology: Topology, *, has_ledger: bool, is_cluster: bool) -> None:
         self.topology = topology
         self.on_answers: Callable[[], None] = lambda: None
         #: The queues that take no jobs, with the monotonic time of the next attempt.
         self.failing: dict[str, float] = {}
         self._has_ledger = has_ledger
-        self._connected = now_ms()
+        #: Since when no node has crashed. In a cluster, this connection proves nothing about the other nodes.
+        self._up_since = math.inf if is_cluster else now_ms()
         self._answers: list[tuple[Message, PublishState]] = []
         #: The jobs that are published and whose answers are not logged yet.
         self._in_flight: set[str] = set()
@@ -57,9 +59,9 @@ class Outbox:
         self._inherited: dict[str, float] = {}
 
     @classmethod
-    async def open(cls, connection: Connection, topology: Topology, *, has_ledger: bool) -> Outbox:
+    async def open(cls, connection: Connection, topology: Topology, *, has_ledger: bool, is_cluster: bool) -> Outbox:
         """Open the channel."""
-        outbox = cls(topology, has_ledger=has_ledger)
+        outbox = cls(topology, has_ledger=has_ledger, is_cluster=is_cluster)
         outbox._publisher = await Publisher.open(connection, outbox._on_answer, lambda: outbox.on_answers())  # noqa: PLW0108
         return outbox
 
@@ -120,7 +122,7 @@ class Outbox:
         self._inherited = {message.id: self._inherited.get(message.id, now) for message in sent}
         for message in sent:
             if not self._has_ledger or now - self._inherited[message.id] > _SEARCH_TIMEOUT:
-                was_server_up = self._connected < (message.enqueued or 0)
+                was_server_up = self._up_since < (message.enqueued or 0)
                 events.append(Staged(message.id, "stored" if was_server_up else "unsent"))
         return events
 

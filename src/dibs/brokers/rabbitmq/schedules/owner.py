@@ -98,7 +98,7 @@ class Owner:
     async def _ping(self) -> None:
         """Find the workers whose queues have disappeared with their connections."""
         names = self._outbox.topology.names
-        if others := [token for token in self._state.members if token != self._token and token not in self._absent]:
+        if others := [token for token in self._state.members if token != self._token]:
             pings = [envelope_to(names, member_name(names, token)) for token in others]
             with suppress(TimeoutError):  # a queue on a node that has just died does not answer
                 async with asyncio.timeout(_PING_EVERY):
@@ -106,7 +106,9 @@ class Owner:
                         others, await publish_confirmed(self._log.connection, pings), strict=True
                     ):
                         if state == PublishState.RETURNED:
-                            self._absent[token] = time.monotonic()
+                            self._absent.setdefault(token, time.monotonic())
+                        elif state == PublishState.STORED:  # a new binding can reach this node late
+                            self._absent.pop(token, None)
         self._next_ping = time.monotonic() + _PING_EVERY
 
     def _find_due(self, now: int) -> list[Record]:

@@ -43,6 +43,8 @@ _MISSES = 4
 _REREAD = 5000
 #: Seconds for a question to the workers.
 _TIMEOUT = 10.0
+#: Seconds after which an unfinished search ends the term, because ticks may be waiting for it.
+_STUCK = 60.0
 
 
 class Tracker:
@@ -130,9 +132,10 @@ class Tracker:
             due = {key: job for key, job in jobs.items() if self._search_at[key] < now and job.stage != "unsent"}
             due = {key: job for key, job in due.items() if job.due <= now_ms()}
             stages: dict[str, Stage] = {key: job.stage for key, job in due.items()}
-            missing = await self._find_missing(due, self._streams) if due and self._streams else []
-            if missing or self._misses:
-                await self._count_misses({key: stages[key] for key in missing})
+            async with asyncio.timeout(_STUCK):
+                missing = await self._find_missing(due, self._streams) if due and self._streams else []
+                if missing or self._misses:
+                    await self._count_misses({key: stages[key] for key in missing})
             await asyncio.sleep(_SEARCH_EVERY)
 
     def close(self) -> None:
