@@ -95,7 +95,10 @@ def _class(kind):
     is_raised = issubclass(kind, BaseException)
     owners = [kind] if is_raised else [base for base in kind.__mro__[::-1] if base.__module__.startswith("dibs.")]
     # The last definition of a name wins, which skips overloads.
-    methods = {node.name: node for base in owners for node in _definition(base).body if isinstance(node, _FUNCTIONS)}
+    nodes = [node for base in owners for node in _definition(base).body if isinstance(node, _FUNCTIONS)]
+    methods = {
+        node.name: node for node in nodes if f"{node.name}.setter" not in map(ast.unparse, node.decorator_list)
+    }
     if "__init__" in methods and name not in _RETURNED and not _is_error(kind):
         yield _signature(name, methods["__init__"].args)
     yield _prose(ast.get_docstring(_definition(kind)))
@@ -124,6 +127,7 @@ def _fields(kind):
         above = itertools.takewhile(lambda line: line.startswith("#:"), reversed(lines[: node.lineno - 1]))
         comment = " ".join(line[2:].strip() for line in reversed(list(above)))
         code = ast.unparse(node) if node in body else ast.unparse(node).removeprefix("self.").partition(" = ")[0]
+        code = code.partition(" = msgspec.field(")[0]
         if _is_public(kind, code.partition(":")[0]) and (comment or node in body):
             yield f"- `{code}`: {_escape(comment)}" if comment else f"- `{code}`"
 
