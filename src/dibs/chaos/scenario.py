@@ -299,7 +299,7 @@ class _Trial:
                 outages=self._server.outages,
                 surprises=self._crew.surprises,
                 is_whole=is_whole,
-                ticks=self._ticks.report() if is_whole else TickReport(),
+                ticks=self._ticks.report(self._server.outages) if is_whole else TickReport(),
             ),
         )
         try:
