@@ -185,7 +185,7 @@ class Child:
 
     def start(self, number: int, delivery: Delivery) -> None:
         """Have it run a delivery when a slot is free."""
-        if not self.running:
+        if len(self.running) < self._slots:
             self.window.begin(time.monotonic())
         self.running[number] = delivery
         self.since[number] = now_ms()

@@ -29,11 +29,11 @@ class Window:
         self._slots = slots
         self._row = 0
         self._pace = _FIRST_PACE
-        #: When a job ended last, or came to an executor that had none.
+        #: When a job last ended, or came to a free slot.
         self.progress = 0.0
 
     def begin(self, now: float) -> None:
-        """Note that the executor, which had nothing, has a job."""
+        """Note that a job came to a free slot."""
         self.progress = now
 
     def advance(self, now: float, ends: int = 1) -> None:
