@@ -357,6 +357,15 @@ def test_an_expired_job_is_not_started(stage: Stage) -> None:
     assert ran == [1]
 
 
+def test_an_expired_unique_job_does_not_blame_the_workers(stage: Stage) -> None:
+    message = stage.app.task(name="work", unique=True)(lambda: None).prepare().message
+
+    late = stage.run(msgspec.structs.replace(message, expires=now_ms() - 1500))
+
+    assert isinstance(late, Dead)
+    assert (late.reason, "its unique key" in late.error) == ("expired", True)
+
+
 def test_a_job_that_failed_and_expired_before_its_next_attempt_says_what_it_raised(stage: Stage) -> None:
     failed = stage.run_task(raising(ValueError("card 42 was refused")))
     assert isinstance(failed, RetryIn)

@@ -18,6 +18,7 @@ from dibs.execution.run import Call
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
 from dibs.model.headers import TAGS
+from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
@@ -178,6 +179,8 @@ def _raise(error: BaseException) -> NoReturn:
 def _expired(message: Message, late: float) -> Dead:
     """Return the outcome of a job that expired `late` seconds ago."""
     if message.error is None:
+        if KEYS in message.headers:
+            return Dead("expired", "Expired while it waited for its unique key, its limit or a worker.")
         return Dead("expired", f"Expired {late:.1f} s before a worker was free to start it.")
     # The note follows the earlier error. A job that has failed keeps that reason.
     text = f"{message.error.rstrip()}\nExpired {late:.1f} s before it could be retried."
