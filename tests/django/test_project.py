@@ -110,6 +110,12 @@ def test_wrong_settings_are_check_messages(project):
     assert [text for text in ("Traceback", "hunter2") if text in output] == []
 
 
+def test_a_tasks_module_with_an_app_of_its_own_gets_a_warning(project):
+    project.append("mysite/tasks.py", "from dibs import Dibs\napp = Dibs()")
+
+    assert re.findall(r"\(dibs.W004\) (\S+)", project.manage("check")) == ["mysite.tasks.app"]
+
+
 def test_error_reports_hide_the_password(project):
     project.env["DIBS_URL"] = "amqp://me:swordfish%26'x@localhost/"
     project.configure("BROKER = 'amqp://me:hunter2 <b>&@localhost:wrong/'\nbackend['OPTIONS'] = {'url': BROKER}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import traceback
 from collections.abc import Iterator
 from typing import Any
@@ -10,18 +11,27 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
+from dibs import Dibs
 from dibs.django.config import HAS_TASKS, MEMORY, Config, entries, is_dibs, is_test_run, read_config
-from dibs.django.discovery import failures
+from dibs.django.discovery import failures, tasks_modules
 from dibs.django.redaction import redact
 
 
 def check_project(**_: object) -> Iterator[checks.CheckMessage]:
-    """Report the `tasks` modules that cannot be imported, and check the aliases that Django does not check."""
+    """Report the `tasks` modules that no worker can use, and check the aliases that Django does not check."""
     for name, error in failures.items():
         text = redact("".join(traceback.format_exception_only(error)).strip())
         yield checks.Warning(
             f"{name} cannot be imported: {text}", hint="No worker can run its tasks.", id="dibs.W001"
         )
+    for name in tasks_modules():
+        for variable, value in getattr(sys.modules.get(name), "__dict__", {}).items():
+            if type(value) is Dibs:
+                yield checks.Warning(
+                    f"{name}.{variable} is a separate app. manage.py dibs ignores it, and tests use its real queue.",
+                    hint="Replace Dibs() with: from dibs.django import app",
+                    id="dibs.W004",
+                )
     for alias in entries():
         if is_dibs(alias) if not HAS_TASKS else alias == "default" and not is_dibs(alias):
             yield from check_backend(alias)

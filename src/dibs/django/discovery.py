@@ -24,11 +24,17 @@ failures: dict[str, BaseException] = {}
 
 
 def discover() -> None:
-    """Import `tasks` from each installed app and from the package of the settings."""
+    """Import the `tasks` modules."""
+    for name in tasks_modules():
+        _import_tree(name)
+
+
+def tasks_modules() -> Iterator[str]:
+    """Yield the name of `tasks` in each installed app and in the package of the settings."""
     packages = [config.name for config in apps.get_app_configs()] + [settings_module().partition(".")[0]]
     for package in dict.fromkeys(packages):
         if package and module_has_submodule(import_module(package), "tasks"):
-            _import_tree(f"{package}.tasks")
+            yield f"{package}.tasks"
 
 
 def _import_tree(name: str) -> None:
