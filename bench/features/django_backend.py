@@ -1,6 +1,7 @@
 """The Django backend beside django-tasks-db on SQLite, and its memory and connections. Needs Python 3.12 or later.
 
 Each backend gets one worker with one slot, and a database in WAL mode that syncs every commit.
+The supervisor's memory includes SQLite's page cache, which grows to 16 MB.
 """
 
 import argparse
