@@ -68,9 +68,10 @@ def restore_task(declared: Task, alias: str, queue: str, headers: Mapping[str, A
 def bound_keywords(function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
     """Return the keywords of a call that dibs will store as its last positional arguments."""
     signature = getattr(function, "__signature__", None)
-    if signature is None or not kwargs:
-        return []
-    return list(signature.parameters)[len(args) : len(signature.bind(*args, **kwargs).args)]
+    if signature is not None and kwargs:
+        with suppress(TypeError):  # `prepare` raises a better error
+            return list(signature.parameters)[len(args) : len(signature.bind(*args, **kwargs).args)]
+    return []
 
 
 def restore_arguments(

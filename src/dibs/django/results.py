@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import datetime as dt
 import json
+import pkgutil
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -30,6 +31,21 @@ class BadReturnValue(TypeError):
 
 class _NotKept(NamedTuple):
     reason: str
+
+
+class Error(TaskError):
+    """An error whose class may be nested, as `Order.DoesNotExist` is. Django cannot import those."""
+
+    __slots__ = ()
+
+    @property
+    def exception_class(self) -> Any:
+        """The class of the exception."""
+        with suppress(ImportError, AttributeError, ValueError):
+            found = pkgutil.resolve_name(self.exception_class_path)
+            if isinstance(found, type) and issubclass(found, BaseException):
+                return found
+        return super().exception_class
 
 
 class Result(TaskResult):
@@ -118,4 +134,4 @@ def task_error(class_path: str | None, text: str | None) -> TaskError:
         class_path = "dibs.JobFailed"
     elif class_path == f"{__name__}.{BadReturnValue.__name__}":
         class_path = "builtins.TypeError"
-    return TaskError(exception_class_path=class_path, traceback=text or "The error is not kept.")
+    return Error(exception_class_path=class_path, traceback=text or "The error is not kept.")

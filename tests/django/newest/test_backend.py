@@ -65,6 +65,19 @@ def test_a_failure_is_final_by_default(app, finished, failing):
     assert finished == [("FAILED", tasks.Declined)]
 
 
+def test_the_class_of_a_models_error_can_be_imported(configure):
+    configure()
+
+    assert classes(finish(tasks.look_up.enqueue())) == [tasks.Order.DoesNotExist]
+
+
+def test_a_wrong_keyword_names_the_task(configure):
+    configure()
+
+    with pytest.raises(TypeError, match=r"billing\.tasks\.echo.*'dya'"):
+        tasks.echo.enqueue(dya=1)
+
+
 def test_a_retry_has_its_context_and_finishes_once(app, finished):
     result = finish(tasks.flaky.enqueue(order=7))
 

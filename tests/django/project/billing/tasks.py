@@ -8,6 +8,7 @@ from django.dispatch import receiver
 from django.tasks import task
 from django.tasks.signals import task_finished
 from django.utils import timezone, translation
+from shop.models import Order
 
 from dibs import Backoff, Bury, Limit, Retry
 from dibs.django import task_options
@@ -34,6 +35,11 @@ def echo(day: dt.date = dt.date.min, extra=None) -> dt.date:
 @task
 def decline():
     raise Declined("no money")
+
+
+@task
+def look_up():
+    raise Order.DoesNotExist
 
 
 @task
