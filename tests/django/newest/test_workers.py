@@ -141,7 +141,10 @@ def test_a_worker_of_one_queue_reports_the_deaths_in_it(configure, project):
     configure(url=f"sqlite:///{project.directory}/dibs.db")
     tasks.expire.using(queue_name="mail").enqueue()
 
-    assert "finished expire FAILED" in project.manage("dibs", "worker", "-q", "mail", "--burst", "-p", "1")
+    project.worker("-q", "mail")
+    project.wait_for("finished expire")
+
+    assert "finished expire FAILED" in project.log
 
 
 def test_a_star_adds_the_undeclared_queues_of_this_backend(configure, project):
