@@ -72,6 +72,17 @@ def test_the_id_of_a_merged_call_shows_the_job_that_waits(shell, shared_world):
     ]
 
 
+@pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
+def test_jobs_that_no_worker_has_read_do_not_count_as_none(shell, shared_world):
+    with open_app(shared_world, shell) as app:
+        app.task(name="limited", limit=API)(work).enqueue(7)
+        outputs = []
+
+        until(lambda: outputs.append(shell.dibs("limits").out) or "No worker has read" in outputs[-1])
+
+    assert "no limits" not in outputs[-1]
+
+
 def test_private_keys_and_control_characters_are_not_printed(shell, shop):
     _, private = block(shop, shop.app.task(name="secret", private=True, limit=API.by("key"))(work), "swordfish")
     _, odd = block(shop, shop.unique, "\x9b2J")

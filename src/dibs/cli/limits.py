@@ -82,7 +82,8 @@ def list_limits(options: argparse.Namespace) -> int:
         print_json(msgspec.to_builtins({"limits": limits, "unread": report.unread, "findings": findings}))
         return 0
     print(location)
-    print_table([_row(limit) for limit in report.limits], "no limits or unique keys in use")
+    empty = "no counts yet" if report.unread else "no limits or unique keys in use"
+    print_table([_row(limit) for limit in report.limits], empty)
     if keys := [_key_row(limit, key) for limit in report.limits for key in limit.busiest]:
         print()
         print_table(keys, "")
