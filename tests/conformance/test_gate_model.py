@@ -107,6 +107,8 @@ class Model:
             self.jobs.sort(key=lambda other: other is job)
 
     def purge(self):
+        if self.shop.app.broker.capabilities.pushes_deliveries and any(job.queues for job in self.select("ready")):
+            return  # a delivery that its consumer declined may have changed the queue of such a job
         purged = [job for job in self.select("ready") if job.queue == "other"]
         assert self.shop.app.control.purge("other") == len(purged)
         self.jobs = [job for job in self.jobs if job not in purged]
