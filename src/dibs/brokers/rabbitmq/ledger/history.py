@@ -186,7 +186,7 @@ class JobHistory:
             self._add_run(entry)
             return
         self._name(entry.queue, entry.task)
-        if self.is_gated:  # a unique job may run in the queue of a merged call
+        if self.state == READY and self.is_gated:  # a unique job may run in the queue of a merged call
             self.queue = entry.queue
         self.keep = entry.keep
         self.is_private = int(entry.is_private)
