@@ -46,17 +46,11 @@ class RecordingStore(Store):
     def __init__(self, record: Callable[[Entry], None]) -> None:
         super().__init__()
         self._record = record
-        #: The calls of `enqueue_in` that were merged at the commit, when the caller already had their ids.
-        self.merged: dict[str, str] = {}
 
     def add(self, entry: Entry) -> None:
         """Store and report a job."""
         super().add(entry)
         self._record(entry)
-
-    def find(self, job_id: str) -> Entry | None:
-        """Return a job, or the job that it was merged into."""
-        return super().find(self.merged.get(job_id, job_id))
 
     def has_work(self, queues: Collection[str]) -> bool:
         """Tell whether a consumer of these queues would receive a job."""
@@ -93,7 +87,7 @@ class SandboxBroker(MemoryBroker):
         """Store messages once the connection's transaction has committed."""
         self._check(messages)
         send = super().send
-        self._observer.transactions.on_commit(connection, lambda: self.store.merged.update(send(messages) or {}))
+        self._observer.transactions.on_commit(connection, lambda: send(messages))
 
     def awaiting(self, entry: Entry | None) -> SandboxBroker:
         """Return a view of this broker whose consumers deliver this job first, and nothing after it."""

@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from dibs.brokers.sqlite import foreign
 
-Action = Callable[[], None]
+Action = Callable[[], object]
 
 
 class Transactions:
