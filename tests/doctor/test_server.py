@@ -98,6 +98,7 @@ def test_a_queue_in_another_form_is_told_with_both_values(
     assert told.severity == "warning"
     assert argument in told.what
     assert all(value in told.what for value in values)
+    assert told.why.endswith(".")
 
 
 def test_a_queue_of_plain_messages_in_their_form_is_as_it_should_be(rabbit: RabbitWorld) -> None:

@@ -14,8 +14,7 @@ _LACKS = {
     "x-delivery-limit": "The server drops a job after that many deliveries; from RabbitMQ 4.0 on the default is 20.",
     "durable": "The queue and its jobs are lost when the server restarts.",
 }
-_CLASSIC = "A classic queue is not replicated, does not count worker crashes, and is subject to "
-"consumer_timeout."
+_CLASSIC = "A classic queue is not replicated, does not count worker crashes, and is subject to consumer_timeout."
 _ELSE = "dibs uses it as it is, but would declare it differently on a new server."
 
 
