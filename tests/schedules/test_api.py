@@ -8,7 +8,19 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs import BadName, BadOption, BadTask, BrokerBusy, Cron, Dead, Dibs, Every, MessageTooLarge, UnknownQueue
+from dibs import (
+    BadName,
+    BadOption,
+    BadTask,
+    BrokerBusy,
+    Cron,
+    Dead,
+    Dibs,
+    Every,
+    MessageTooLarge,
+    UnknownQueue,
+    UnknownSchedule,
+)
 from dibs.schedules.changes import Put
 from tests.schedules.stage import START, history, on, stage_fixture, stored  # noqa: F401
 
@@ -265,3 +277,12 @@ def test_a_worker_that_cannot_get_the_lock_does_not_tick(stage, monkeypatch):
     scheduler.poll()
 
     assert history(app) == ["00:01 waiting"]
+
+
+@pytest.mark.parametrize("command", ["pause", "resume", "run", "remove"])
+def test_a_short_name_gets_the_declared_name_as_a_suggestion(command):
+    app = Dibs("memory://")
+    app.task(name="shop.report", schedule=Every(hours=1))(lambda: None)
+
+    with pytest.raises(UnknownSchedule, match=r"No schedule 'report'\. Did you mean 'shop\.report'\?"):
+        getattr(app.schedules, command)("report")

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge
+from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
 from dibs.model import codec
@@ -93,7 +93,7 @@ class Schedules:
         if _check_name(name) in self._declared:
             self._app._create_default()  # noqa: SLF001
         if not (records := self._read(name)):
-            raise changes.unknown_error(name)
+            raise changes.unknown_error(name, self._declared)
         definition, now = records[0].definition, now_ms()
         following = time_after(definition.rule(), now)
         distance = time_after(definition.rule(), following) - following
@@ -186,7 +186,10 @@ class Schedules:
         if define := self._declared.get(change.name):  # no worker may have stored it yet
             self._app._create_default()  # noqa: SLF001
             first.append(Restore(change.name, Record.new(define(), now_ms())))
-        self._app.broker.schedules.change([*first, change])
+        try:
+            self._app.broker.schedules.change([*first, change])
+        except UnknownSchedule:
+            raise changes.unknown_error(change.name, self._declared) from None
 
     def _read(self, name: str | None) -> list[Record]:
         records = {record.name: record for record in self._app.broker.schedules.read(name)}

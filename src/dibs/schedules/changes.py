@@ -6,7 +6,7 @@ same order, so applying must not depend on a clock or on time zone data.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 
 import msgspec
@@ -16,6 +16,7 @@ from dibs.errors import BadName, BadOption, UnknownSchedule
 from dibs.model.message import Message
 from dibs.model.raised import raised_in
 from dibs.schedules.records import MAX_SCHEDULES, Definition, Position, Record, Tick, TickStatus, tick_id
+from dibs.text.spelling import describe_unknown
 
 #: The number of ticks that a schedule remembers. As many older ones stay while their jobs are unfinished.
 HISTORY = 10
@@ -211,9 +212,9 @@ def declared_error(name: str) -> BadName:
     return BadName(f"Schedule {name!r} is declared in the code. Change or remove it there, or pause it.")
 
 
-def unknown_error(name: str) -> UnknownSchedule:
-    """Return the error for a name that no schedule has."""
-    return UnknownSchedule(f"No schedule {name!r}.")
+def unknown_error(name: str, known: Collection[str] = ()) -> UnknownSchedule:
+    """Return the error for a name that no schedule has, with the nearest of the known names."""
+    return UnknownSchedule(describe_unknown("schedule", name, known))
 
 
 def _revise(record: Record, *, wake: int = 0, **fields: Any) -> Record:
