@@ -105,6 +105,7 @@ def test_tags_that_an_older_version_left_match_nothing_and_are_swept(app, work, 
 
 def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):
     monkeypatch.setattr(tags, "_NEWEST", 15)
+    monkeypatch.setattr(tags, "_TOP", 3)
     monkeypatch.setitem(tables.jobs.__kwdefaults__, "budget", -1)
     jobs = app.enqueue_many(work.prepare(number, number % 3) for number in range(40))
     app.broker.cancel([each.id for each in jobs[::7]])

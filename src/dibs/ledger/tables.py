@@ -292,7 +292,8 @@ def _tagged(
     connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection
 ) -> Iterator[tuple[int, int | None]]:
     """Yield candidates from the smallest set: the jobs with one of the tags, or those in the selected states."""
-    counts = {tag: tags.count(connection, tag, _FEW) for tag in selection.tags}
+    has_choice = len(selection.tags) > 1 or selection.statuses is not None
+    counts = {tag: tags.count(connection, tag, _FEW) if has_choice else 0 for tag in selection.tags}
     rarest = min(counts, key=counts.__getitem__)
     few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
     numbers = tags.search(connection, rarest, wanted["before"], few)

@@ -19,6 +19,8 @@ from dibs.model.selection import TagFilter, match_all
 
 #: A search by prefix reads so many of the newest rows first. A prefix that most jobs have then needs no sorting.
 _NEWEST = 10_000
+#: Of the older matches, so many are selected before all others are sorted. A page rarely needs more.
+_TOP = 256
 
 _INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, CAST(? AS BLOB))"
 # Served by dibs_tags_of.
@@ -37,6 +39,13 @@ _EXACT = "SELECT number FROM dibs_tags WHERE name = :name AND text = :low AND nu
 _PREFIX = """
 SELECT number FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high AND +number < :first
 ORDER BY +number DESC
+"""
+# Ids grow with time, so a backward scan meets the newest rows first, and the sorter discards the others at once.
+_TOP_PREFIX = """
+SELECT number FROM (
+    SELECT number FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high AND +number < :first
+    ORDER BY text DESC LIMIT -1
+) ORDER BY number DESC LIMIT :top
 """
 # Served by the primary key.
 _LAST = "SELECT ifnull(max(number), 0) FROM dibs_tags WHERE number < :before"
@@ -96,16 +105,21 @@ def count(connection: sqlite3.Connection, tag: TagFilter, most: int) -> int:
 def search(connection: sqlite3.Connection, tag: TagFilter, before: int, seqs: Sequence[int] | None) -> Iterator[int]:
     """Yield the numbers of the rows that match, downwards from `before`. With `seqs`, only those of these jobs."""
     parameters = _parameters(tag) | {"before": before}
-    statements = [_EXACT]
     if seqs is not None:
-        parameters["seqs"] = json.dumps(seqs)
-        statements = [_OF_JOBS]
+        yield from _numbers(connection, _OF_JOBS, parameters | {"seqs": json.dumps(seqs)})
     elif tag.is_prefix:
         parameters["first"] = connection.execute(_LAST, parameters).fetchone()[0] - _NEWEST
-        statements = [_NEWEST_PREFIX, _PREFIX]
-    for statement in statements:
-        for (number,) in connection.execute(statement, parameters):
-            yield number
+        yield from _numbers(connection, _NEWEST_PREFIX, parameters)
+        top = list(_numbers(connection, _TOP_PREFIX, parameters | {"top": _TOP}))
+        yield from top
+        if len(top) == _TOP:
+            yield from _numbers(connection, _PREFIX, parameters | {"first": top[-1]})
+    else:
+        yield from _numbers(connection, _EXACT, parameters)
+
+
+def _numbers(connection: sqlite3.Connection, statement: str, parameters: Mapping[str, object]) -> Iterator[int]:
+    return (number for (number,) in connection.execute(statement, parameters))
 
 
 def _parameters(tag: TagFilter) -> dict[str, object]:
