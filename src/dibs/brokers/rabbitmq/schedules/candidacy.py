@@ -17,9 +17,10 @@ from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules import topology
-from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, new_token, publish
+from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, publish
 from dibs.brokers.rabbitmq.schedules.outbox import Outbox
 from dibs.brokers.rabbitmq.schedules.owner import Owner
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -21,6 +20,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamAssembler, StreamReader, end_of
+from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules.state import Entry, Event, Staged, State
 from dibs.brokers.rabbitmq.schedules.topology import log_name
@@ -215,11 +215,6 @@ class _Reader(StreamReader):
     def __init__(self, channel: Channel, name: str, start: Start, on_batch: Callable[[Batch], None]) -> None:
         super().__init__(channel, name, start, on_batch)
         self._assembler = _Assembler(self._take)
-
-
-def new_token() -> str:
-    """Return a random name."""
-    return os.urandom(8).hex()
 
 
 def envelope_to(names: Names, queue: str, body: bytes = b"") -> Envelope:
