@@ -1,7 +1,7 @@
 """`dibs chaos --limits` at full size: `python -m bench.features.limit_proof [--quick] [RUN ...]`.
 
 The runs are sqlite, rabbitmq, server (which also kills RabbitMQ), cluster (which kills nodes) and unenforced (which
-must fail). Each takes about three minutes.
+must fail). Each takes about five minutes.
 """
 
 import subprocess
@@ -22,7 +22,7 @@ def main() -> None:
     """Print the report of each run, and exit at the first unexpected result."""
     print("Target: 5,000 limited jobs, 50 kills; none lost, over the limit, missed or blocked.", flush=True)
     is_quick = "--quick" in sys.argv
-    size = ["--jobs", "200", "--seconds", "5"] if is_quick else ["--jobs", "6000", "--seconds", "150"]
+    size = ["--jobs", "200", "--seconds", "5"] if is_quick else ["--jobs", "6000", "--seconds", "240"]
     for run in [each for each in _RUNS if each in sys.argv] or (_RUNS[:1] if is_quick else _RUNS):
         with ExitStack() as stack:
             command = [sys.executable, "-m", "dibs", "chaos", *size, "--limits", *_prepare(run, stack)]
