@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from dibs.model.message import Delivery, Message
+from dibs.worker.child import Child
+from dibs.worker.frames import Setup
 from dibs.worker.window import MOST, RECALL_AFTER, Window
 
 
@@ -102,3 +105,19 @@ def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() 
     assert window.is_stale(3, 100.0 + RECALL_AFTER)
     assert window.patience(2, 100.0) is None
     assert window.patience(3, 100.0) == pytest.approx(RECALL_AFTER)
+
+
+def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
+    child = Child(Setup("tests.crash.tasks:app", "memory://", 2))
+    delivery = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
+    try:
+        child.start(1, delivery)
+        child.window.progress = long_ago = child.window.progress - 60
+
+        child.start(2, delivery)
+
+        assert child.window.progress > long_ago
+    finally:
+        child.kill()
+        child.reap(is_waiting=True)
+        child.close()
