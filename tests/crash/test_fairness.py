@@ -5,22 +5,34 @@ from __future__ import annotations
 import pytest
 
 from tests.crash.conftest import Stage
+from tests.waiting import until
 
 
 @pytest.mark.parametrize("shape", ["two-workers", "one-worker"])
-def test_uneven_jobs_are_done_in_nearly_the_ideal_time(stage: Stage, shape: str) -> None:
-    task = stage.app.get_task("tests.crash.tasks.work")
+def test_uneven_jobs_are_shared_evenly(stage: Stage, shape: str) -> None:
+    work, long_job = (stage.app.get_task(f"tests.crash.tasks.{name}") for name in ("work", "wait_for_file"))
     if shape == "one-worker":
         stage.worker("-p", "2")
     else:
         stage.worker("-p", "1")
         stage.worker("-p", "1")
 
-    stage.app.enqueue_many([task.prepare(str(n), 0.2 if n % 2 == 0 else 0.001) for n in range(200)])
+    stage.app.enqueue_many(
+        work.prepare(str(n), 0.001) if n % 2 else long_job.prepare(str(n), str(stage.directory / f"done-{n}"))
+        for n in range(200)
+    )
 
+    # Long jobs end in pairs, so a stalled executor loses no turn. If one executor hoards, no pair comes about.
+    for count in range(2, 101, 2):
+        until(lambda count=count: len(started_long_jobs(stage)) == count)
+        for key in started_long_jobs(stage):
+            (stage.directory / f"done-{key}").touch()
     stage.wait_for("end", 200, within=60.0)
-    # 51 long jobs on one side and 49 on the other make a makespan of 1.02 times the ideal; 53 and 47 of 1.06.
-    assert most_hoarded(stage) <= 2
+    assert most_hoarded(stage) == 0
+
+
+def started_long_jobs(stage):
+    return [event.key for event in stage.events("start") if int(event.key) % 2 == 0]
 
 
 def most_hoarded(stage: Stage) -> int:
