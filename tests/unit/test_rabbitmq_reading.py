@@ -189,8 +189,14 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.follower._DEAD_AFTER", 0.2)
     monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.indexfile._BUSY", 0.2)
     mine = world.open()
-    begin = "b.ledger._follower()._index._connection.execute('BEGIN IMMEDIATE')\n" if is_writing else ""
-    end = "b.ledger._follower()._index._connection.execute('COMMIT')\n" if is_writing else ""
+    # The reader's own thread replaces its index when it wakes, so the lock is held by another connection.
+    begin = (
+        "import sqlite3\n"
+        "path = b.ledger._follower()._index._connection.execute('PRAGMA database_list').fetchone()[2]\n"
+        "writer = sqlite3.connect(path, timeout=60)\n"
+        "writer.execute('BEGIN IMMEDIATE')\n"
+    ) * is_writing
+    end = "writer.execute('COMMIT')\nwriter.close()\n" * is_writing
     script = (
         f"from dibs.ledger.life import JobSelection\n"
         f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
