@@ -42,7 +42,11 @@ class Load:
     def go_on(self) -> None:
         """Wait until more was stored."""
         count = len(self.stored)
-        until(lambda: len(self.stored) >= count + 10 * _BATCH or not self._thread.is_alive(), within=60.0)
+        try:
+            until(lambda: len(self.stored) >= count + 10 * _BATCH or not self._thread.is_alive(), within=60.0)
+        except AssertionError as error:
+            error.add_note(f"The last errors of the producer: {self.errors[-3:]}")
+            raise
         assert self._thread.is_alive()
 
     def stop(self) -> set[str]:

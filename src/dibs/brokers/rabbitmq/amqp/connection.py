@@ -169,12 +169,12 @@ class Connection(AsyncioConnection):
             self.abort()
             await asyncio.sleep(0)  # pika closes the socket in the loop's next turn
 
-    def abort(self) -> None:
+    def abort(self, reason: str = "The server did not answer the request to close") -> None:
         """Close the socket without the closing handshake, and without cancelling consumers. Safe to call twice."""
         if self._transport is None:
             return
         self._terminate_stream(  # pyright: ignore[reportAttributeAccessIssue]
-            exceptions.ConnectionClosedByClient(0, "The server did not answer the request to close")
+            exceptions.ConnectionClosedByClient(0, reason)
         )
 
     def _adapter_connect_stream(self) -> None:

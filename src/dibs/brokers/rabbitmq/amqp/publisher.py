@@ -7,6 +7,7 @@ thread, and never retry. Every publish is mandatory.
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Any, Generic, TypeVar
@@ -41,6 +42,8 @@ class Publisher(Generic[_T]):
         self._after_answers = after_answers
         #: The unanswered messages by delivery tag.
         self._pending: dict[int, tuple[Envelope, _T]] = {}
+        #: The tags of unanswered messages that no caller waits for.
+        self._abandoned: set[int] = set()
         self._next_tag = self._lowest_tag = 1
         #: A return has no delivery tag. Maps each returned message to the first tag that the return cannot mean.
         self._returned: dict[tuple[str, str], int] = {}
@@ -70,6 +73,11 @@ class Publisher(Generic[_T]):
         """The number of unanswered messages."""
         return len(self._pending)
 
+    @property
+    def oldest_unanswered(self) -> int | None:
+        """The lowest delivery tag that the server has not answered, abandoned messages included."""
+        return min((*itertools.islice(self._pending, 1), *self._abandoned), default=None)
+
     def pending(self) -> list[_T]:
         """Return the tokens of the unanswered messages, oldest first."""
         return [token for _, token in self._pending.values()]
@@ -87,6 +95,7 @@ class Publisher(Generic[_T]):
     def abandon(self, matches: Callable[[_T], bool] = lambda _: True) -> list[_T]:
         """Stop waiting for the answers to these messages, and return their tokens, oldest first."""
         tags = [tag for tag, (_, token) in self._pending.items() if matches(token)]
+        self._abandoned.update(tags)
         return [self._pending.pop(tag)[1] for tag in tags]
 
     def _on_return(self, _channel: Any, _method: Any, properties: Any, _body: bytes) -> None:
@@ -100,6 +109,8 @@ class Publisher(Generic[_T]):
                 # The server also confirms the messages that it returned.
                 is_returned = tag < self._returned_below and tag < self._returned.get(_identity(envelope.header), 0)
                 self._on_answer(token, PublishState.RETURNED if is_returned else state)
+            else:
+                self._abandoned.discard(tag)
         if confirm.is_multiple:
             self._lowest_tag = confirm.tag + 1
         if self._returned and next(iter(self._pending), self._next_tag) >= self._returned_below:

@@ -22,6 +22,7 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
@@ -76,6 +77,7 @@ class Journal:
         self._answers = answers
         self._connection: Connection | None = None
         self._publisher: Publisher[Record] | None = None
+        self._watchdog = ConfirmWatchdog(self._on_silent)
         self._background = BackgroundTasks()
         self._is_opening = False
         self._is_blocked = False
@@ -177,7 +179,9 @@ class Journal:
             header = codec.encode({"app_id": "dibs", "message_id": str(record.number)})
             envelopes.append((Envelope(exchange, "", header, record.body), record))
         self._waiting.clear()
-        return self._publisher.frames(envelopes)
+        frames = self._publisher.frames(envelopes)
+        self._watchdog.watch(self._publisher)
+        return frames
 
     def _take(self, record: Record) -> None:
         if self._is_missing:
@@ -282,14 +286,23 @@ class Journal:
 
     def _recover(self, why: str) -> None:
         """Declare the streams, and send the records again on a new channel."""
-        if self._publisher is not None:
-            self._background.begin(_close(self._publisher.channel))
-        self._take_back()
+        self._close_channel()
         self._declares += 1
         if self._declares > _TRIES:
             self._miss(why)
         else:
             self._open_soon(0.0 if self._declares == 1 else _PAUSE, declares=True)
+
+    def _on_silent(self, publisher: Publisher[Record]) -> None:
+        """Send the records again on a new channel. Readers ignore duplicates."""
+        if publisher is self._publisher and not self._is_blocked:
+            self._close_channel()
+            self._open_soon()
+
+    def _close_channel(self) -> None:
+        if self._publisher is not None:
+            self._background.begin(_close(self._publisher.channel))
+        self._take_back()
 
     def _take_back(self) -> list[Record]:
         """Stop using the channel, queue its unanswered records again, and return them."""

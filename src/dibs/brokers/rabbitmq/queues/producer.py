@@ -1,7 +1,7 @@
 """Enqueues messages: publishes them pipelined, and retries until they are confirmed or the caller times out.
 
 A returned message is retried after its queue is declared, a refused one after a pause, and an unconfirmed one on the
-next connection.
+next channel.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
@@ -45,6 +46,8 @@ _BACKOFF = Backoff(first=0.05, limit=2.0)
 _STALE = Backoff(first=1.0, factor=10.0, limit=30.0, jitter=False)
 #: Seconds to wait for the last answers on a channel that is being replaced.
 _LAST_ANSWERS = 10.0
+#: The same for a silent channel, which is then replaced together with its connection.
+_LAST_ANSWERS_IN_SILENCE = 1.0
 #: Seconds to wait for the I/O thread to recall a batch that timed out.
 _RECALL_TIMEOUT = 1.0
 #: Seconds to wait for pending ledger records before closing or reading the ledger.
@@ -68,6 +71,7 @@ class Producer:
         self._is_stale, self._opened = False, 0.0
         #: How many channels in a row were closed with answers missing.
         self._abandoned = 0
+        self._watchdog = ConfirmWatchdog(self._on_silent)
         #: Set while the server blocks publishers.
         self._alarm: BrokerBusy | None = None
         self._window_bytes = 0
@@ -270,6 +274,7 @@ class Producer:
                     ready.rotate(-1)  # so that a large batch lets small ones pass
         if envelopes:
             publisher.publish(envelopes, self.journal.announce(records) if records else b"")
+            self._watchdog.watch(publisher)
 
     def _answer(self, token: tuple[PublishBatch, int], state: PublishState) -> None:
         batch, index = token
@@ -316,6 +321,18 @@ class Producer:
         if publisher is not None and publisher is self._publisher and publisher.channel.is_open:
             self._abandoned += 1  # each replacement can duplicate messages, so the next one waits longer
             publisher.channel.raw.close()
+
+    def _on_silent(self, publisher: Publisher[tuple[PublishBatch, int]]) -> None:
+        """Stop publishing, so that healthy queues answer their last messages and get no duplicates."""
+        if self._alarm is None:
+            self._replace_channel()
+            self._pump()
+            asyncio.get_running_loop().call_later(_LAST_ANSWERS_IN_SILENCE, self._reconnect, publisher)
+
+    def _reconnect(self, publisher: Publisher[tuple[PublishBatch, int]]) -> None:
+        """Drop the connection if the channel is still there. The server stops reading behind a stuck channel."""
+        if publisher is self._publisher and self._alarm is None:
+            publisher.channel.connection.abort("The server stopped confirming messages")
 
     def _start_recovery(self, batch: PublishBatch, pause: float) -> None:
         batch.is_recovering = True  # so that a new channel leaves it to the task

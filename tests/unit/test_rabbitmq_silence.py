@@ -1,0 +1,111 @@
+"""A channel that stops confirming on a live connection, as after a cluster has lost and regained its majority."""
+
+from contextlib import closing, contextmanager, suppress
+
+import pytest
+from msgspec.structs import replace
+
+from dibs import BrokerError, RetryIn
+from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
+from dibs.model.backoff import Backoff
+from tests.conformance.asking import status
+from tests.unit.test_rabbitmq_handover import short_timeout
+from tests.unit.test_rabbitmq_ledger import wait_for_confirms
+from tests.waiting import PATIENCE, job, receive, until
+from tests.worlds_rabbitmq import RabbitWorld
+
+pytestmark = pytest.mark.releases
+
+
+@pytest.fixture
+def broker(rabbit_node):
+    """A broker whose two confirm channels are open and idle."""
+    with closing(RabbitWorld(rabbit_node)) as world:
+        made = world.open(handover_timeout=PATIENCE)
+        made.send([job("a", id="first")])
+        wait_for_confirms(made)
+        yield made
+
+
+def watch_closely(owner, seconds=0.5):
+    """Shorten the watchdog's patience."""
+    owner._watchdog = ConfirmWatchdog(owner._on_silent, Backoff(first=seconds, limit=10.0, jitter=False))
+
+
+@contextmanager
+def silenced(node, owner):
+    """Suspend the server's process for the confirm channel of a producer or a journal."""
+    wanted = f"[{{number, {owner._publisher.channel.raw.channel_number}}}, {{confirm, true}}]"
+    found = f"[P || P <- rabbit_channel:list_local(), (catch rabbit_channel:info(P, [number, confirm])) == {wanted}]"
+    node.eval(f"Found = [_ | _] = {found}, persistent_term:put(silenced, Found), [sys:suspend(P) || P <- Found].")
+    try:
+        yield
+    finally:
+        node.eval("[catch sys:resume(P, 1000) || P <- persistent_term:get(silenced)], ok.")
+
+
+@pytest.mark.parametrize("count", [1, 3000], ids=["one", "so many that the server stops reading"])
+def test_an_enqueue_outlasts_a_silent_channel(broker, rabbit_node, caplog, count):
+    producer = broker._producer()
+    watch_closely(producer)
+
+    with silenced(rabbit_node, producer):
+        broker.send([job("b") for _ in range(count)])
+
+        assert len(receive(broker.consume(["b"], limit=count), count)) == count
+    assert "The server stopped confirming messages" in caplog.text
+
+
+def test_callers_that_give_up_early_do_not_hide_a_silent_channel(broker, rabbit_node):
+    producer = broker._producer()
+    watch_closely(producer, 2.0)
+
+    def is_stored():
+        with short_timeout(broker, 1.0), suppress(BrokerError):
+            broker.send([job("a")])
+            return True
+        return False
+
+    with silenced(rabbit_node, producer):
+        assert not is_stored()
+        until(is_stored)
+
+
+def test_a_retry_outlasts_a_silent_channel(broker, rabbit_node):
+    producer, consumer = broker._producer(), broker.consume(["a"], limit=1)
+    (delivery,) = receive(consumer, 1)
+    watch_closely(producer)
+
+    with silenced(rabbit_node, producer):
+        consumer.settle([(delivery, RetryIn(0.0, replace(delivery.message, attempt=2)))])
+
+        assert [(each.message.id, each.message.attempt) for each in receive(consumer, 1)] == [("first", 2)]
+
+
+def test_the_ledger_outlasts_a_silent_channel(broker, rabbit_node):
+    journal = broker._producer().journal
+    watch_closely(journal)
+
+    with silenced(rabbit_node, journal):
+        broker.send([job("a", id="second")])
+
+        until(lambda: status(broker, "second") == "ready")
+
+
+def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
+    producer = broker._producer()
+
+    def is_blocked():
+        with short_timeout(broker, 0.5), suppress(BrokerError):
+            broker.send([job("a")])
+        return producer._alarm is not None
+
+    async def report_silence(connection):
+        producer._on_silent(producer._publisher)
+        producer._reconnect(producer._publisher)
+        return connection.is_open, producer._is_stale
+
+    with rabbit_node.alarm():
+        until(is_blocked)
+
+        assert producer.link.run(report_silence, PATIENCE, "testing") == (True, False)
