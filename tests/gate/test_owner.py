@@ -371,6 +371,24 @@ def test_jobs_beyond_the_capacity_are_run_or_taken_later(server, monkeypatch, ta
     assert sorted(map(int, server.starts)) == list(range(20))
 
 
+def test_a_move_reads_on_behind_copies_of_ended_jobs_that_fill_the_owner(server, monkeypatch):
+    monkeypatch.setattr(backlog, "MAX_JOBS", 5)
+    server.enqueue("ended")
+    copies = list(server.jobs.ready) * 20
+    worker = server.worker()
+    server.drain()
+    worker.slots = 0
+    worker.report()
+    server.jobs.ready.extend(copies)
+    server.enqueue("behind")
+
+    mover = server.worker(3, "ready")
+    server.drain()
+
+    assert server.done == ["ended", "behind"]
+    assert mover.orders[-1].has_more is False
+
+
 def test_a_move_ends_although_producers_go_on_and_takes_no_running_job(server, holder):
     mover = server.worker(10, "ready")
     server.run()

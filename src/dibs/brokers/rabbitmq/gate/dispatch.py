@@ -42,12 +42,15 @@ class Dispatcher:
             return now
         return min((at for at in map(self._waitlist.next_time, queues) if at and at > now), default=None)
 
-    def select(self, peer: Peer, now: int, *, is_full: bool) -> None:
-        """Fix the jobs that a move or a purge gets, so that producers cannot keep it going for ever."""
+    def select(self, peer: Peer, now: int, *, is_full: bool, gains_room: bool) -> None:
+        """Fix the jobs that a move or a purge gets, so that producers cannot keep it going for ever.
+
+        `gains_room` says that a full owner can read further jobs after this step, even if it selects none.
+        """
         queues, is_due = set(peer.report.offer.queues), peer.report.offer.takes == "ready"
         tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]
         peer.selection = deque(ticket.token for ticket in sorted(tickets, key=lambda ticket: ticket.place))
-        peer.needs_selection = is_full and bool(tickets)  # unread jobs will take their places
+        peer.needs_selection = is_full and (gains_room or bool(tickets))  # unread jobs will take their places
 
     def _hand_over(self, peer: Peer, selection: deque[str]) -> None:
         if peer.unseen:

@@ -88,6 +88,8 @@ class Owner:
         #: The receipts of replaced reports, each with its tick.
         self._spent: deque[tuple[int, object]] = deque()
         self._ended: OrderedDict[str, None] = OrderedDict()
+        #: Whether the next step acknowledges copies of jobs that have ended.
+        self._drops_copies = False
         #: The job of each recently merged call, by id. The ledger has the older ones.
         self._aliases: OrderedDict[str, str] = OrderedDict()
         #: During the takeover: the returns of unread jobs whose workers are gone.
@@ -125,6 +127,7 @@ class Owner:
             self._end(token)
         if stamp.token in self._ended:
             self._step.acknowledged.append(receipt)
+            self._drops_copies = True
             return
         if (job := self._backlog.jobs.get(stamp.token)) is None:
             job = self._backlog.add(message, stamp)
@@ -171,7 +174,7 @@ class Owner:
                 self._step.next_at = now
             else:
                 self._decide(now, is_full=is_full)
-        step, self._step = self._step, Step()
+        step, self._step, self._drops_copies = self._step, Step(), False
         for peer, order in self.roster.take_orders():
             if peer.is_gone:
                 step.to_reports.append(Gone(peer.inbox))
@@ -218,7 +221,7 @@ class Owner:
         while self._deferred and self._deferred[0][0] <= self._marker_read:
             _, work, receipt = self._deferred.popleft()
             if isinstance(work, Peer):
-                self._dispatcher.select(work, now, is_full=is_full)
+                self._dispatcher.select(work, now, is_full=is_full, gains_room=self._drops_copies)
             else:
                 questions.append(work)
                 self._step.acknowledged.append(receipt)
