@@ -27,7 +27,6 @@ from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from dibs.worker.crashes import put_off
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.unit.test_rabbitmq_ledger import wait_for_confirms
 from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
@@ -368,17 +367,21 @@ def outcome_of(delivery: Delivery, name: str) -> Outcome:
             return Released()
 
 
-def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open()
+def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabbit_node, request):
+    # A ledger record could meet the alarm before the first retry, which would then not be sent either.
+    broker = connect(f"{world.url}?ledger=off", namespace=world.namespace)
+    request.addfinalizer(broker.close)
     broker.send([job("a", b"first"), job("a", b"second")])
     consumer = broker.consume(["a"], limit=2)
     first, second = receive(consumer, 2)
     assert isinstance(broker, RabbitBroker)
-    wait_for_confirms(broker)
 
     with rabbit_node.alarm(), retries_suspended():
+        states = "[catch rabbit_reader:info(P, [state]) || P <- rabbit_networking:local_connections()]."
+        until(lambda: "blocking" in (found := rabbit_node.eval(states)) and "running" not in found)
         consumer.settle([(first, retried(first))])  # is sent, and with it the server says that it takes nothing
         until(lambda: broker._producer()._alarm is not None)
+        assert broker._producer()._publisher.pending_count == 1
         consumer.settle([(second, retried(second))])
         lose(consumer, by_channel, rabbit_node)
         elsewhere = receive(world.open().consume(["a"], limit=2), 2)
