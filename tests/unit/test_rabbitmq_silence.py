@@ -1,6 +1,7 @@
 """A channel that stops confirming on a live connection, as after a cluster has lost and regained its majority."""
 
 from contextlib import closing, contextmanager, suppress
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -101,9 +102,10 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
         return producer._alarm is not None
 
     async def report_silence(connection):
-        producer._on_silent(producer._publisher)
-        producer._reconnect(producer._publisher)
-        return connection.is_open, producer._is_stale
+        with mock.patch.object(connection, "abort") as abort:  # a real abort shows only in a later turn of the loop
+            producer._on_silent(producer._publisher)
+            producer._reconnect(producer._publisher)
+        return connection.is_open and not abort.called, producer._is_stale
 
     with rabbit_node.alarm():
         until(is_blocked)
