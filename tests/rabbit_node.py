@@ -24,6 +24,7 @@ from pathlib import Path
 from types import TracebackType
 
 from tests.rabbit_releases import RELEASE, Release
+from tests.waiting import until
 
 _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
@@ -204,6 +205,8 @@ class Node:
         """Have a memory alarm for a while: nothing more is taken from producers."""
         self.eval("vm_memory_monitor:set_vm_memory_high_watermark(0).")
         try:
+            # The process that lists the alarms has told every connection by then.
+            until(lambda: "memory" in self.eval("rabbit_alarm:get_alarms()."))
             yield
         finally:
             self.eval("vm_memory_monitor:set_vm_memory_high_watermark(0.4).")

@@ -377,8 +377,6 @@ def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabb
     assert isinstance(broker, RabbitBroker)
 
     with rabbit_node.alarm(), retries_suspended():
-        states = "[catch rabbit_reader:info(P, [state]) || P <- rabbit_networking:local_connections()]."
-        until(lambda: "blocking" in (found := rabbit_node.eval(states)) and "running" not in found)
         consumer.settle([(first, retried(first))])  # is sent, and with it the server says that it takes nothing
         until(lambda: broker._producer()._alarm is not None)
         assert broker._producer()._publisher.pending_count == 1
