@@ -111,3 +111,23 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
         until(is_blocked)
 
         assert producer.link.run(report_silence, PATIENCE, "testing") == (True, False)
+
+
+def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_node):
+    producer = broker._producer()
+    journal = producer.journal
+
+    def is_blocked():
+        with short_timeout(broker, 0.5), suppress(BrokerError):
+            broker.send([job("a")])
+        return journal._is_blocked
+
+    async def keeps_channel(_):
+        publisher = journal._publisher
+        journal._on_silent(publisher)
+        return publisher is not None and journal._publisher is publisher
+
+    with rabbit_node.alarm():
+        until(is_blocked)
+
+        assert producer.link.run(keeps_channel, PATIENCE, "testing")
