@@ -118,5 +118,9 @@ def nodes_of(item):
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Name the release of RabbitMQ that the run used."""
+    """Name the release of RabbitMQ that the run used, and the faults of its own that tests had to repair."""
     terminalreporter.write_line(f"RabbitMQ: {'.'.join(map(str, RELEASE.version)) or 'not installed'}")
+    for report in (*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")):
+        for name, fault in getattr(report, "user_properties", ()):
+            if name == "server_fault":
+                terminalreporter.write_line(f"RabbitMQ itself failed in {report.nodeid}: {fault}")

@@ -19,6 +19,11 @@ _CONFIG = """\
 cluster_formation.peer_discovery_backend = classic_config
 cluster_partition_handling = pause_minority
 """
+#: Counts the due jobs and the acknowledgements that a node has passed to a queue without getting an answer.
+_UNANSWERED = """\
+Queues = [rabbit_amqqueue:info(Q, [messages_dlx]) || Q <- rabbit_amqqueue:list_local_leaders()],
+Channels = [catch rabbit_channel:info(P, [pending_raft_commands]) || P <- rabbit_channel:list_local()],
+lists:sum([N || [{_, N}] <- Queues ++ Channels, is_integer(N)])."""
 #: Saves a minute; unknown to RabbitMQ 4.
 _HASTE = """\
 cluster_formation.randomized_startup_delay_range.min = 0
@@ -103,6 +108,14 @@ class Cluster:
         listed = self._any().ctl("list_connections", "port", "client_properties", "--no-table-headers")
         ports = [line.split("\t")[0] for line in listed.splitlines() if f'"{client}"' in line]
         return next(node for node in self.nodes if str(node.port) in ports)
+
+    def stalled(self) -> list[ClusterNode]:
+        """Return the nodes that wait for a queue's answer. That is normal under load, so ask an idle cluster.
+
+        A leader that is killed and elected again does not remember the senders of its last seconds. It never asks
+        them for what they sent while it was down, and they wait until their own node restarts.
+        """
+        return [node for node in self.nodes if node.eval(_UNANSWERED) != "0"]
 
     def close(self) -> None:
         """Kill all of it."""

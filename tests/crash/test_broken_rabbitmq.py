@@ -103,11 +103,16 @@ def done(stage: Stage) -> set[str]:
     return {event.key for event in stage.events("end")}
 
 
+def are_done(stage, keys, *, within):
+    """Wait until all of these were done, and tell whether that happened in time."""
+    with contextlib.suppress(AssertionError):
+        until(lambda: keys <= done(stage) or time.sleep(0.1), within=within)  # reading the evidence is expensive
+    return keys <= done(stage)
+
+
 def assert_done(stage: Stage, keys: set[str]) -> None:
     """Wait until all of these were done."""
-    with contextlib.suppress(AssertionError):
-        until(lambda: keys <= done(stage) or time.sleep(0.1), within=60.0)  # reading the evidence is expensive
-    assert sorted(keys - done(stage)) == []
+    assert are_done(stage, keys, within=60.0), f"not done: {sorted(keys - done(stage))}"
 
 
 def told(log: str) -> list[str]:

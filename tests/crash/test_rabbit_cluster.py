@@ -17,7 +17,7 @@ from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
-from tests.crash.test_broken_rabbitmq import Behind, assert_calm, assert_done, assert_told_in_time, operator
+from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
 from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
 from tests.doctor.looking import look
 from tests.load import Load
@@ -44,7 +44,7 @@ def stage(cluster: Cluster, tmp_path: Path, handover_timeout: float) -> Iterator
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("handover_timeout", [3.0])
-def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Cluster) -> None:
+def test_nodes_of_a_cluster_may_be_killed_under_load(stage, cluster, record_property):
     worker = stage.worker("-p", "1", "-c", "2")
 
     with Load(stage.app) as load:
@@ -62,6 +62,10 @@ def test_nodes_of_a_cluster_may_be_killed_under_load(stage: Stage, cluster: Clus
         until(lambda: len(load.errors) > is_told)
         cluster.start()
         load.go_on()
+    if not are_done(stage, load.stored, within=30.0):
+        for node in cluster.stalled():
+            record_property("server_fault", f"{node.name} stalled after the loss of the majority and was restarted")
+            node.restart()  # as docs/troubleshooting.md advises
 
     assert_done(stage, load.stored)
     assert_told_in_time(load)
