@@ -93,13 +93,19 @@ def test_the_ledger_outlasts_a_silent_channel(broker, rabbit_node):
         until(lambda: status(broker, "second") == "ready")
 
 
-def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
-    producer = broker._producer()
+def send_until(broker, is_blocked):
+    """Publish until the condition holds: the server reports an alarm only to a connection that publishes."""
 
-    def is_blocked():
+    def attempt():
         with short_timeout(broker, 0.5), suppress(BrokerError):
             broker.send([job("a")])
-        return producer._alarm is not None
+        return is_blocked()
+
+    until(attempt)
+
+
+def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
+    producer = broker._producer()
 
     async def report_silence(connection):
         with mock.patch.object(connection, "abort") as abort:  # a real abort shows only in a later turn of the loop
@@ -108,7 +114,7 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
         return connection.is_open and not abort.called, producer._is_stale
 
     with rabbit_node.alarm():
-        until(is_blocked)
+        send_until(broker, lambda: producer._alarm is not None)
 
         assert producer.link.run(report_silence, PATIENCE, "testing") == (True, False)
 
@@ -117,17 +123,12 @@ def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_no
     producer = broker._producer()
     journal = producer.journal
 
-    def is_blocked():
-        with short_timeout(broker, 0.5), suppress(BrokerError):
-            broker.send([job("a")])
-        return journal._is_blocked
-
     async def keeps_channel(_):
         publisher = journal._publisher
         journal._on_silent(publisher)
         return publisher is not None and journal._publisher is publisher
 
     with rabbit_node.alarm():
-        until(is_blocked)
+        send_until(broker, lambda: journal._is_blocked)
 
         assert producer.link.run(keeps_channel, PATIENCE, "testing")
