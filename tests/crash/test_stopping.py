@@ -183,18 +183,19 @@ def test_a_tasks_own_processes_end_as_elsewhere(stage: Stage, slots: str) -> Non
 def test_an_executor_that_can_not_be_replaced_is_tried_less_and_less_often(tmp_path: Path) -> None:
     world = SqliteWorld(tmp_path)
     (tmp_path / "shop.py").write_text(
-        "import pathlib, time\nfrom dibs import Dibs, Message\n"
+        "import os, pathlib, time\nfrom dibs import Dibs, Message\n"
         f"app = Dibs({world.url!r})\n"
         "@app.consumer('plain')\n"
         "def take(message: Message) -> None: time.sleep(0.01)\n"
         "@app.on_start\n"
         "def look() -> None:\n"
         "    if pathlib.Path('down').exists(): raise OSError('no postgresql://shop:secret@db/shop')\n"
+        "    pathlib.Path(f'started-{os.getpid()}').touch()\n"
     )
 
     with Worker("shop:app", "-p", "2", directory=tmp_path / "logs", env={}, cwd=tmp_path) as worker:
         worker.wait_ready()
-        until(lambda: len(worker.executors) == 2)
+        until(lambda: len(list(tmp_path.glob("started-*"))) == 2)  # a worker is ready with its first executor
         (tmp_path / "down").touch()
         began = time.monotonic()
         os.kill(worker.executors[0], signal.SIGKILL)
