@@ -119,7 +119,7 @@ broker.queues()
 stop = lambda statement: os.kill(os.getpid(), signal.SIGSTOP) if statement == "COMMIT" else None
 broker._open().commits._connection.set_trace_callback(stop)
 say("ready")
-broker.send([job("left")])
+broker.send([job("unconsumed")])
 """
     with Process(stage.world.url, script) as program:
         assert program.heard() == "ready"
@@ -127,7 +127,7 @@ broker.send([job("left")])
         yield f"locked by process {program.pid} for .*resume or end it"
         program.go_on()
         assert program.end() == 0
-    assert stage.app.broker.purge("left", state="ready") == 1  # it was stored after all
+    assert stage.app.broker.purge("unconsumed", state="ready") == 1  # it was stored after all
 
 
 @contextmanager
