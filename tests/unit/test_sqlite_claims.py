@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import select
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -40,6 +41,15 @@ def broker(tmp_path: Path) -> Iterator[SqliteBroker]:
     world = SqliteWorld(tmp_path)
     yield world.open()
     world.close()
+
+
+@pytest.fixture
+def stopped_clock(monkeypatch):
+    """Stop time, so that no job and no periodic housekeeping comes due during the test."""
+    now, uptime = now_ms() * 10**6 + 500_000, time.monotonic()  # half a millisecond absorbs the rounding of floats
+    monkeypatch.setattr(time, "time_ns", lambda: now)
+    monkeypatch.setattr(time, "time", lambda: now / 1e9)
+    monkeypatch.setattr(time, "monotonic", lambda: uptime)
 
 
 #: A value for every named parameter.
@@ -172,6 +182,7 @@ def test_text_that_is_no_utf8_holds_up_no_job(broker: SqliteBroker) -> None:
     assert [delivery.message.task for delivery in got] == ["one", "\\xffA", None]
 
 
+@pytest.mark.usefixtures("stopped_clock")
 def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqliteBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
 
@@ -210,8 +221,10 @@ def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(
     broker: SqliteBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumers, "_PROMOTED_AT_ONCE", 10)
-    due = now_ms() + 200
-    broker.send([job("a", due=due) for _ in range(100)])
+    due = now_ms()
+    with monkeypatch.context() as past:  # a job that is already due is stored as ready
+        past.setattr(time, "time_ns", lambda: (due - 200) * 10**6)
+        broker.send([job("a", due=due) for _ in range(100)])
     consumer = broker.consume(["a"], limit=1)
 
     assert len(receive(consumer, 1)) == 1
@@ -303,6 +316,7 @@ def test_one_who_is_woken_takes_the_job_by_one_call_into_sqlite(broker: SqliteBr
     assert [statement.split()[0] for statement in seen if not statement.startswith("--")] == ["UPDATE"]
 
 
+@pytest.mark.usefixtures("stopped_clock")
 def test_one_who_is_woken_for_a_job_that_is_gone_or_not_due_looks_as_always(broker: SqliteBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
