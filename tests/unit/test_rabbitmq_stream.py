@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import secrets
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any, TypeVar
+from unittest.mock import AsyncMock
 
 import pika
 import pytest
@@ -33,6 +35,7 @@ class Stream:
 
     def __init__(self, node: Node) -> None:
         self.name = f"s{secrets.token_hex(4)}"
+        self._node = node
         self._stranger = pika.BlockingConnection(pika.URLParameters(f"{node.url}%2f"))
         self.channel: BlockingChannel = self._stranger.channel()
         self.link = Link(parse(node.url), "test")
@@ -55,6 +58,28 @@ class Stream:
         channel.confirm_delivery()  # a channel's messages are stored in order
         channel.basic_publish("", self.name, bodies[-1])
         channel.close()
+
+    def wait_until_counted(self):
+        """Wait until the server's message count, which lags by up to 5 s, shows an entry."""
+        until(lambda: self.channel.queue_declare(self.name, passive=True).method.message_count > 0)
+
+    @contextmanager
+    def stalled(self):
+        """Suspend the server's process that writes the stream, as a slow disk does."""
+        self._node.eval(f"sys:suspend({self._writer}).")
+        try:
+            yield
+        finally:
+            self._node.eval(f"sys:resume({self._writer}).")
+
+    def wait_until_trimmed(self):
+        """Wait for the deletion of old segments: RabbitMQ 3.10 drops a connection that opens one meanwhile."""
+        self._node.eval(f"[sys:get_state(P, infinity) || P <- [{self._writer}, osiris_retention]], ok.")
+
+    @property
+    def _writer(self):
+        name = f'rabbit_misc:r(<<"/">>, queue, <<"{self.name}">>)'
+        return f"amqqueue:get_pid(element(2, rabbit_amqqueue:lookup({name})))"
 
     def run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
         """Run on the I/O thread."""
@@ -149,6 +174,7 @@ def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_miss
         stream.make(**{"x-max-length-bytes": 2 * SMALL_SEGMENT, "x-stream-max-segment-size-bytes": SMALL_SEGMENT})
         for _ in range(12):
             stream.write(*[b"x" * 500] * 100)
+        stream.wait_until_trimmed()
 
         def first() -> int:
             return stream.run(lambda connection: offset_at(connection, stream.name, "first")) or 0
@@ -167,6 +193,62 @@ def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_miss
     assert got[-1][0] == end - 1
     assert len(got) < 1200 <= end
     assert missed == got[0][0] - 50 > 0
+
+
+def test_a_stream_whose_writer_is_busy_is_not_taken_for_empty(stream):
+    stream.write(b"one", b"two")
+    stream.wait_until_counted()
+
+    with stream.stalled():
+        answers = [
+            stream.link.begin(lambda connection: end_of(connection, stream.name)),
+            stream.link.begin(lambda connection: offset_at(connection, stream.name, "first")),
+            stream.link.begin(lambda connection: offset_at(connection, stream.name, "3600s")),
+        ]
+        concurrent.futures.wait(answers, timeout=0.5)
+
+    assert [answer.result(PATIENCE) for answer in answers] == [2, 0, 0]
+
+
+@pytest.fixture
+def miscounted(stream, monkeypatch):
+    """An empty stream that is counted like one with only a hidden entry left."""
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.reader._count", AsyncMock(return_value=1))
+    return stream
+
+
+def test_a_counted_entry_that_never_arrives_is_not_awaited_for_ever(miscounted, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.reader._COUNTED_WITHIN", 0.1)
+
+    assert miscounted.end() == 0
+
+
+def test_a_question_that_times_out_leaves_no_channel_open(miscounted):
+    async def count_channels(connection):
+        return len(connection._channels)
+
+    with pytest.raises(BrokerError, match="did not answer"):
+        miscounted.link.run(lambda connection: offset_at(connection, miscounted.name, "first"), 0.5, "testing")
+
+    until(lambda: miscounted.run(count_channels) == 0, within=10.0)
+
+
+def test_a_stream_can_be_asked_while_the_server_starts_new_segments(rabbit_node):
+    body, ends, firsts = b"x" * 2000, [], []
+    with closing(Stream(rabbit_node)) as stream:
+        stream.make(**{"x-stream-max-segment-size-bytes": len(body) // 2})
+        stream.write(body)
+        stream.wait_until_counted()
+
+        for _ in range(50):
+            stream.channel.basic_publish("", stream.name, body)
+            ends.append(stream.end())
+            stream.channel.basic_publish("", stream.name, body)
+            firsts.append(stream.run(lambda connection: offset_at(connection, stream.name, "first")))
+
+    assert 0 < ends[0] < ends[-1]
+    assert ends == sorted(ends)
+    assert set(firsts) == {0}
 
 
 def test_what_was_said_before_a_time_is_passed_over(stream: Stream) -> None:

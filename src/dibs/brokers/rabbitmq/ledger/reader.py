@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable
+import time
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager
 
 from pika.exceptions import AMQPError, ChannelClosedByClient
 
@@ -27,6 +29,9 @@ _WINDOW, _ACKNOWLEDGED = 2000, 500
 _ACKNOWLEDGED_WITHIN = 1.0
 #: The server writes one hidden entry per segment, so a gap of up to this many offsets is not a loss.
 OWN_ENTRIES = 16
+#: How long to wait for entries that the server counts, and the pause between counts, in seconds. It counts its
+#: hidden entries too, so a stream whose other entries have expired never delivers.
+_COUNTED_WITHIN, _COUNT_PAUSE = 15.0, 0.02
 #: The encoded name and type of the offset header.
 _OFFSET = b"\x0fx-stream-offsetl"
 _LONG = struct.Struct(">q")
@@ -165,36 +170,52 @@ class StreamReader:
 async def end_of(connection: Connection, name: str) -> int:
     """Return the offset after a stream's last entry, or 0 if it is empty. Raises as `StreamReader.open` does.
 
-    The server's message count lags by seconds, so this reads the last entries.
+    The server's message count lags by up to 5 s, so this reads the last entries. Until the first entry is counted,
+    a stream with a busy writer can look empty on RabbitMQ 4.
     """
-    seen = await _glance(connection, name, "last", MAX_PREFETCH)  # the last chunk fits
-    return 0 if seen is None else seen[1] + 1
+    async with _glance(connection, name, "last", MAX_PREFETCH) as (channel, assembler, seen):  # the last chunk fits
+        # RabbitMQ 3 answers a consume through the stream's writer, so the third answer follows the first delivery.
+        # Not at "next": RabbitMQ 4 drops the connection if such a consumer starts together with a new segment.
+        for _ in range(2):
+            if not seen:
+                await _consume(channel, assembler, name, "last", None)
+        # RabbitMQ 4 answers without the writer, but delivers only when the writer is free.
+        deadline = time.monotonic() + _COUNTED_WITHIN
+        while not seen and time.monotonic() < deadline and await _count(channel, name):
+            await asyncio.sleep(_COUNT_PAUSE)
+    return max(seen, default=-1) + 1
 
 
 async def offset_at(connection: Connection, name: str, start: Start) -> int | None:
     """Return the offset of the first entry from `start` on, or None. Raises as `StreamReader.open` does."""
-    seen = await _glance(connection, name, start, 1)
-    return None if seen is None else seen[0]
+    async with _glance(connection, name, start, 1) as (channel, _, seen):
+        await channel.round_trip()
+        if not seen:
+            await end_of(connection, name)  # the stream's writer serves consumers in the order of their start
+    return min(seen, default=None)
 
 
-async def _glance(connection: Connection, name: str, start: Start, window: int) -> tuple[int, int] | None:
-    """Return the first and last offset of up to `window` entries from `start` on."""
+@asynccontextmanager
+async def _glance(
+    connection: Connection, name: str, start: Start, window: int
+) -> AsyncGenerator[tuple[Channel, Assembler, list[int]]]:
+    """Collect the offsets of up to `window` entries from `start` on. The block's end awaits those in transit."""
     channel = await Channel.open(connection)
     seen: list[int] = []
+    assembler = StreamAssembler(lambda batch: seen.extend(offset for offset, _ in batch))
+    try:
+        await _consume(channel, assembler, name, start, window)
+        yield channel, assembler, seen
+        await channel.round_trip()
+        await _close(channel)
+    finally:
+        if channel.is_open:  # after a timeout or an error; each further try would leave another channel open
+            channel.raw.close()
 
-    def take(batch: Batch) -> None:
-        seen.extend((batch[0][0], batch[-1][0]))
 
-    assembler = StreamAssembler(take)
-    await _consume(channel, assembler, name, start, window)
-    # Two more requests prove that the stream is empty: the second is answered after any deliveries for the first
-    # consumer.
-    for _ in range(2):
-        if not seen:
-            await _consume(channel, assembler, name, "next", None)
-    await channel.round_trip()
-    await _close(channel)
-    return (min(seen), max(seen)) if seen else None
+async def _count(channel: Channel, name: str) -> int:
+    declared = await channel.call(channel.raw.queue_declare, queue=name, passive=True)
+    return int(declared.message_count)
 
 
 async def _consume(channel: Channel, assembler: Assembler, name: str, start: Start, window: int | None) -> None:
