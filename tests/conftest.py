@@ -98,8 +98,10 @@ def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
-    """Add the server's errors to a failure, and say so if the server did not recover from a kill."""
+    """Add the server's errors to a failure, and say so if the server crashed or did not recover from a kill."""
     report = yield
+    if report.when == "teardown" and any(node.has_lost_log_writer() for node in nodes_of(item)):
+        report.user_properties.append(("server_fault", "the writer of its quorum queues' logs crashed"))
     if report.failed:
         for node in nodes_of(item):
             report.sections.append(("RabbitMQ's last errors", "\n".join(node.errors()[-30:])))
@@ -120,7 +122,7 @@ def nodes_of(item):
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Name the release of RabbitMQ that the run used, and the faults of its own that tests had to repair."""
     terminalreporter.write_line(f"RabbitMQ: {'.'.join(map(str, RELEASE.version)) or 'not installed'}")
-    for report in (*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")):
+    for report in (*terminalreporter.getreports(""), *terminalreporter.getreports("error")):
         for name, fault in getattr(report, "user_properties", ()):
-            if name == "server_fault":
+            if name == "server_fault" and report.when == "teardown":  # a test's last report has all its properties
                 terminalreporter.write_line(f"RabbitMQ itself failed in {report.nodeid}: {fault}")

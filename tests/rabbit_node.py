@@ -142,11 +142,15 @@ class Node:
         self.starts += 1
 
     def prepare(self) -> None:
-        """Make the node ready for the next test. Data that a kill may have damaged is removed, and so is clutter."""
+        """Make the node ready for the next test. Data that a crash may have damaged is removed, and so is clutter."""
         if self._process is None:
             shutil.rmtree(self._directory / "mnesia", ignore_errors=True)
             self.start()
-        elif self._was_killed or int(self.eval("rabbit_amqqueue:count().")) > _MOST_QUEUES:
+        elif (
+            self._was_killed
+            or self.has_lost_log_writer()
+            or int(self.eval("rabbit_amqqueue:count().")) > _MOST_QUEUES
+        ):
             self.eval("ok = rabbit:stop().")
             shutil.rmtree(self._directory / "mnesia")
             self.eval("ok = rabbit:start().")
@@ -155,12 +159,23 @@ class Node:
 
     def errors(self) -> list[str]:
         """Return the warnings and errors that the node has logged since `prepare`."""
-        text = self._log.read_bytes()[self._log_start :].decode(errors="replace") if self._log.exists() else ""
+        if not self._log.exists():
+            return []
+        with self._log.open("rb") as log:
+            log.seek(self._log_start)
+            text = log.read().decode(errors="replace")
         return [line[:300] for line in text.splitlines() if "[error]" in line or "[warning]" in line]
 
     def failed_recovery(self) -> str | None:
         """Return the line of its log that says that it did not recover from a kill, if there is one."""
         return next(filter(_FAILED_RECOVERY.search, self.errors()), None) if self._was_killed else None
+
+    def has_lost_log_writer(self) -> bool:
+        """Tell whether the writer of quorum queues' logs has crashed since `prepare`, which restarts those queues.
+
+        RabbitMQ 3.10 does that if a queue is deleted while its log is being truncated.
+        """
+        return any("Generic server ra_log_segment_writer terminating" in line for line in self.errors())
 
     def eval(self, code: str) -> str:
         """Evaluate Erlang code in the node and return the value. Takes milliseconds."""

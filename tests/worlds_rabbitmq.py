@@ -19,6 +19,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from tests.rabbit_node import Node
+from tests.waiting import until
 
 
 class RabbitWorld:
@@ -102,6 +103,12 @@ class RabbitWorld:
         self._node.start()  # a test may have left it down
         if self._node.starts > self._starts:
             return
+        try:
+            self._delete(made)
+        except pika.exceptions.AMQPError:
+            until(self._node.has_lost_log_writer, within=10.0)  # then the node is reset before the next test
+
+    def _delete(self, made: dict[str, set[str]]) -> None:
         # The delay levels stay: deleting one can end the server's dead-lettering for the whole node.
         with self.channel() as channel:
             for namespace, queues in made.items():
