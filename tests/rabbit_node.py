@@ -118,6 +118,7 @@ class Node:
         self.starts += 1
         try:
             self._wait_ready(self._process)
+            self.eval("ok = rabbit:await_startup().")  # the listener opens before the boot has ended
         except BaseException:
             self.kill()
             raise
