@@ -213,7 +213,7 @@ def test_a_stream_whose_writer_is_busy_is_not_taken_for_empty(stream):
 @pytest.fixture
 def miscounted(stream, monkeypatch):
     """An empty stream that is counted like one with only a hidden entry left."""
-    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.reader._count", AsyncMock(return_value=1))
+    monkeypatch.setattr("dibs.brokers.rabbitmq.amqp.channel.Channel.count", AsyncMock(return_value=1))
     return stream
 
 

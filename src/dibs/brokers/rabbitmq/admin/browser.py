@@ -98,8 +98,7 @@ class Browser:
         message is requeued out of order. Its answer can overtake deliveries.
         """
         before = self.count
-        declared = await channel.call(channel.raw.queue_declare, queue=self._queue, passive=True)
-        if declared.message_count and has_room:
+        if await channel.count(self._queue) and has_room:
             return True
         await self.poll(channel)
         await channel.round_trip()

@@ -50,8 +50,7 @@ class MoveReader:
             if not await reader._browser.poll(channel):
                 reader.is_over = True
                 return reader
-            declared = await channel.call(channel.raw.queue_declare, queue=name, passive=True)
-            reader._expected = 1 + declared.message_count
+            reader._expected = 1 + await channel.count(name)
         await reader._widen(_FIRST_AHEAD)
         return reader
 

@@ -101,6 +101,11 @@ class Channel:
                 return None
             raise
 
+    async def count(self, queue: str) -> int:
+        """Return the server's count of messages in `queue`, which may lag. Raises AMQPError if it does not exist."""
+        declared = await self.call(self.raw.queue_declare, queue=queue, passive=True)
+        return int(declared.message_count)
+
     async def get(self, queue: str) -> tuple[Any, Any, bytes] | None:
         """Return the next message (method, properties, body) unacknowledged, or None if the queue is empty."""
         answer: asyncio.Future[tuple[Any, Any, bytes] | None] = asyncio.get_running_loop().create_future()

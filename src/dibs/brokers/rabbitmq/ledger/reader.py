@@ -181,7 +181,7 @@ async def end_of(connection: Connection, name: str) -> int:
                 await _consume(channel, assembler, name, "last", None)
         # RabbitMQ 4 answers without the writer, but delivers only when the writer is free.
         deadline = time.monotonic() + _COUNTED_WITHIN
-        while not seen and time.monotonic() < deadline and await _count(channel, name):
+        while not seen and time.monotonic() < deadline and await channel.count(name):
             await asyncio.sleep(_COUNT_PAUSE)
     return max(seen, default=-1) + 1
 
@@ -211,11 +211,6 @@ async def _glance(
     finally:
         if channel.is_open:  # after a timeout or an error; each further try would leave another channel open
             channel.raw.close()
-
-
-async def _count(channel: Channel, name: str) -> int:
-    declared = await channel.call(channel.raw.queue_declare, queue=name, passive=True)
-    return int(declared.message_count)
 
 
 async def _consume(channel: Channel, assembler: Assembler, name: str, start: Start, window: int | None) -> None:
