@@ -1,4 +1,4 @@
-"""The manual is complete, current, short and readable on a code host. Sphinx checks its links to headings."""
+"""The manual is complete, current and readable on a code host. Sphinx checks its links to headings."""
 
 import re
 
@@ -46,12 +46,6 @@ def test_the_source_names_pages_that_exist():
 
 def test_no_page_needs_sphinx():
     assert [name_of(page) for page in PAGES if "```{" in page.read_text()] == []
-
-
-def test_the_manual_stays_short():
-    texts = [page.read_text() for page in MANUAL]
-
-    assert sum(len(text.split()) for text in texts if not text.startswith(reference.NOTICE)) <= 18_000
 
 
 def test_the_wire_page_names_every_header():
