@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print_table
 from dibs.cli.shown import age, megabytes
 from dibs.ledger.slots import busy
+from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.ledger.snapshot import WorkerInfo
@@ -27,6 +28,7 @@ JSON output (an array; times are milliseconds since 1970):
   ended                 runs by outcome: done, retry, dead, cancelled
   memory_bytes          the supervisor's memory
   is_ending             true while the worker shuts down
+  errors                why its "schedules" or its "gate" cannot start
   executors             pid, started, memory_bytes, finished, state, held and
                         running of each
   executors[].running   at most 100 jobs: id, task, queue, attempt, since and
@@ -55,6 +57,9 @@ def run(options: argparse.Namespace) -> int:
     now = time.time()
     print(location)
     print_table([_row(worker, now) for worker in workers], "no workers")
+    for worker in workers:
+        for error in worker.errors.values():
+            print(visible(f"{worker.worker}: {error}"))
     return 0
 
 

@@ -31,6 +31,7 @@ def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str) -> Ite
 
 def check(scene: Scene) -> Iterator[Finding]:
     """Yield what is wrong."""
+    yield from _stopped_parts(scene.workers)
     others = [worker for worker in scene.workers if worker.version != scene.version]
     if others:
         named = ", ".join(f"{worker.worker} {worker.version}" for worker in others[:_NAMED])
@@ -54,3 +55,15 @@ def check(scene: Scene) -> Iterator[Finding]:
                 why="It is another program, or a worker that is hung, stopped or still starting.",
                 mend="if it is a dibs worker, restart it",
             )
+
+
+def _stopped_parts(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
+    for part in sorted({part for worker in workers for part in worker.errors}):
+        stopped = [worker for worker in workers if part in worker.errors]
+        yield Finding(
+            name="worker-incomplete",
+            severity="problem",
+            what=f"The {part} of these workers cannot start: {list_names([worker.worker for worker in stopped])}.",
+            why=stopped[0].errors[part],
+            mend="remove that cause; the workers try again by themselves",
+        )
