@@ -340,6 +340,8 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     message: Message
     #: The options as they were given. A schedule applies them at each tick.
     options: Options | None = None
+    #: What `using` set: the names of options, "key", and "tag=NAME" for each tag. A schedule keeps these.
+    _own: frozenset[str] = frozenset()
 
     def __repr__(self) -> str:
         """Never shows the arguments."""

@@ -17,7 +17,7 @@ from dibs.execution.lazy import DecoratedBody
 from dibs.execution.run import Call
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
-from dibs.model.headers import TAGS
+from dibs.model.headers import OWN_TAGS, TAGS
 from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
@@ -74,11 +74,12 @@ class Runner:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:
             return Dead("bad-arguments", clip_error(str(error)))
-        if task._select_tags is not None and TAGS not in message.headers:  # noqa: SLF001
+        if task._select_tags is not None and (TAGS not in message.headers or OWN_TAGS in message.headers):  # noqa: SLF001
             # The producer did not know the task's tags. A requeue stores them, but the job might expire meanwhile.
             with suppress(BadArguments):  # a tag over the limit must not stop a job that was accepted
-                message = task._tagged(message, args, kwargs)  # noqa: SLF001
-            if message.tags and not message.is_private and message.expires is None:
+                message = _keep_own_tags(message, task._tagged(message, args, kwargs))  # noqa: SLF001
+            is_complete = message.tags and OWN_TAGS not in message.headers
+            if is_complete and not message.is_private and message.expires is None:
                 return RetryIn(0.0, message)
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
@@ -167,6 +168,16 @@ class Runner:
         shortest, longest = _UNKNOWN_WAITS
         delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
         return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
+
+
+def _keep_own_tags(received: Message, tagged: Message) -> Message:
+    """Let the tags that a schedule's call set win over those from the arguments."""
+    if OWN_TAGS not in received.headers:
+        return tagged
+    headers = dict(tagged.headers)
+    own = names if isinstance(names := headers.pop(OWN_TAGS), list) else []
+    headers[TAGS] = {name: text for name, text in tagged.tags.items() if name not in own} | received.tags
+    return msgspec.structs.replace(tagged, headers=headers)
 
 
 def _raise(error: BaseException) -> NoReturn:

@@ -21,6 +21,8 @@ RETRIES = "dibs-retries"
 ON_DEAD = "dibs-on-dead"
 #: A schedule's job: the schedule's name, the tick in ms since 1970, and the ms until the following tick.
 SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distance"
+#: The names of the tags that the call set. The job still lacks the tags from its arguments.
+OWN_TAGS = "dibs-own-tags"
 
 MAX_TAGS = 16
 #: In characters.

@@ -19,6 +19,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     queues: tuple[str, ...]
     #: Its declared schedules, from `pack`.
     declared: bytes = b""
+    #: The options of its tasks, from `pack_catalog`.
+    catalog: bytes = b""
     #: It only enqueues the ticks that are due at its start.
     is_burst: bool = False
 
