@@ -72,11 +72,14 @@ class Task(Generic[P, C, R]):
         self._namespace = namespace
         #: None if the task is neither unique nor limited.
         self._key_rule: KeyRule | None = None
+        #: `tags=`, `unique=` and `limit=` as they were given, by which a stored schedule notices a change.
+        self._selections: tuple[Sequence[object], object, object] = ((), None, None)
         self._enqueue = enqueue
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
         self._tags: dict[str, Any] = {}
         self._headers: dict[str, Any] = {}
         self._overrides: dict[str, Any] = {}
+        self._own: frozenset[str] = frozenset()
         self._template = self._make_template()
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
@@ -97,7 +100,7 @@ class Task(Generic[P, C, R]):
         Raises:
             BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
         """
-        return Prepared(self._message(args, kwargs), self.options)
+        return Prepared(self._message(args, kwargs), self.options, self._own)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call. When this returns, the job is stored durably.
@@ -172,6 +175,9 @@ class Task(Generic[P, C, R]):
                 check_tag_name(name)
         if key is not _ABSENT:
             copied._key_rule = (self._key_rule or self._make_key_rule()).with_key(key)
+        has_key = copied._key_rule is not None and copied._key_rule.own_key is not None
+        own = [*changed, *(f"tag={name}" for name in copied._tags), *["key"] * has_key]
+        copied._own = self._own.intersection(given).union(own)
         copied._template = copied._make_template()
         return copied
 
@@ -259,6 +265,7 @@ def make_task(
         namespace=namespace,
         enqueue=enqueue,
     )
+    task._selections = (tuple(names), unique, limit)  # noqa: SLF001 -- of this module
     if limit is not None or (unique is not None and unique is not False):
         task._key_rule = task._make_key_rule(unique, limit)  # noqa: SLF001 -- of this module
     return task

@@ -45,7 +45,9 @@ findings on every broker:
   crashes             jobs crashed their executor, and are waiting or died in
                       the last two hours
   schedule-overdue    a tick was not enqueued within ten seconds
-  schedule-failing    the last job of a schedule failed, or its rule is invalid
+  schedule-failing    a schedule keeps skipping, its jobs fail or cannot run,
+                      or its rule is invalid
+  worker-incomplete   a worker's schedules or gate cannot start
   limit-set-by-hand   dibs limits set overrides the number in the code
   workers-too-old     workers lack schedules, unique jobs or limits, which are
                       in use

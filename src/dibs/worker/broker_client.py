@@ -79,7 +79,13 @@ class BrokerClient:
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE
         self._listen(self._consumer)
-        member = Member(started=now_ms(), queues=self.queues, declared=ready.schedules, is_burst=options.is_burst)
+        member = Member(
+            started=now_ms(),
+            queues=self.queues,
+            declared=ready.schedules,
+            catalog=ready.catalog,
+            is_burst=options.is_burst,
+        )
         self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
 
     @property

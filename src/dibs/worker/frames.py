@@ -81,6 +81,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     schedules: bytes = b""
     #: See `Hooks.names_in_worker`.
     hooks: list[str] = []
+    #: See `Member.catalog`.
+    catalog: bytes = b""
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

@@ -35,6 +35,8 @@ class Presence:
         self._streams = streams
         self._names = streams.names
         self._notify = notify
+        #: See `WorkerInfo.errors`. Any thread may change it.
+        self.errors: dict[str, str] = {}
         self._snapshot: WorkerInfo | None = None
         self._connection: Connection | None = None
         #: Keeps the worker counted while the connection lasts.
@@ -117,4 +119,5 @@ class Presence:
         asked = codec.decode(properties.data)
         if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return
-        self._notify(Notification(queue, msgspec.json.encode(self._snapshot), asked.get("correlation_id")))
+        snapshot = self._snapshot and msgspec.structs.replace(self._snapshot, errors=self.errors.copy())
+        self._notify(Notification(queue, msgspec.json.encode(snapshot), asked.get("correlation_id")))
