@@ -36,6 +36,10 @@ class Integration(NamedTuple):
     around_send: Callable[[Send, Sequence[Message]], Merged] | None = None
     #: Called in the run's context with an exception that makes the job a dead letter.
     on_failure: Callable[[CurrentJob, BaseException], None] | None = None
+    #: Blocks until the reports of `on_failure` are sent. An executor calls it on a thread after a coroutine's death.
+    flush: Callable[[], None] | None = None
+    #: Returns a warning for the worker's log if the integration cannot work. Called after the start hooks.
+    check: Callable[[], str | None] | None = None
 
 
 class Hooks:
@@ -64,6 +68,14 @@ class Hooks:
         for name, integration in self.integrations.items():
             hooks.install(name, integration)
         return hooks if hooks.arounds else None
+
+    def check_integrations(self) -> list[str]:
+        """Return a warning for each integration that cannot work in this process."""
+        return [warning for each in self.integrations.values() if each.check and (warning := each.check())]
+
+    def flushes(self) -> list[Callable[[], None]]:
+        """Return the integrations' `flush` functions."""
+        return [each.flush for each in self.integrations.values() if each.flush]
 
     def names_in_worker(self) -> list[str]:
         """Return the names of the users' `on_start`, `on_stop` and `around` hooks."""
