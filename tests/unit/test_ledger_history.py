@@ -16,6 +16,7 @@ from dibs.outcome import Done, Run
 from tests.unit.query_plans import uses
 
 _NAMES = {
+    "hidden": "[]",
     "since": 1,
     "now": 2,
     "limit": 3,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 
 import msgspec
 
@@ -53,6 +54,7 @@ def connect(
     handover_timeout: float = 30.0,
     may_declare: bool = True,
     may_create: bool = True,
+    own_queues: Collection[str] | None = None,
 ) -> Broker:
     """Return the broker that `url` names. Nothing is opened before its first use.
 
@@ -62,6 +64,8 @@ def connect(
         handover_timeout: seconds that `send` waits for the broker at the most.
         may_declare: False: make no queues and exchanges (RabbitMQ users without the right to).
         may_create: False: an SQLite file that does not exist is an error.
+        own_queues: if given, the broker is an app's. It then hides the queues of other apps that share its SQLite
+            file, but never these, nor those that it declares.
 
     Raises:
         BadURL: the URL can't be read, or asks for a broker whose driver is not installed.
@@ -72,7 +76,11 @@ def connect(
             from dibs.brokers.sqlite import SqliteBroker  # noqa: PLC0415
 
             return SqliteBroker(
-                address, namespace=namespace, handover_timeout=handover_timeout, may_create=may_create
+                address,
+                namespace=namespace,
+                handover_timeout=handover_timeout,
+                may_create=may_create,
+                own_queues=own_queues,
             )
         case "memory":
             from dibs.brokers.memory import MemoryBroker  # noqa: PLC0415

@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.padding import has_padding, remove_padding
 from dibs.errors import UsageError
 from dibs.text.escaping import trimmed, visible
+from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
+    from dibs.brokers.contract import Broker
     from dibs.ledger.snapshot import WorkerInfo
 
 #: The exit code when the user was asked and said no.
@@ -95,6 +97,7 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
+    app._connection.shows_all_apps = not options.app  # noqa: SLF001 -- not part of the public interface
     app.use(options.url, may_create=None if enqueues else False, patience=patience)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
@@ -206,6 +209,13 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
         return trimmed(input()).lower() in {"y", "yes"}
     except (EOFError, UnicodeDecodeError):
         return False
+
+
+def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, queues: Iterable[str]) -> bool:
+    """Call `confirm` for a change to these queues. Without an app, first name the namespaces that it reaches."""
+    if not options.app and broker.capabilities.lists_queues and (warning := describe_namespaces(queues)):
+        print(f"dibs: {visible(warning)}", file=sys.stderr)
+    return confirm(options, question)
 
 
 def tell(text: str) -> None:

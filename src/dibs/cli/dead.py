@@ -20,7 +20,7 @@ from dibs.cli.arguments import (
     add_terms,
     add_yes,
     at_least_one,
-    confirm,
+    confirm_removal,
     find_queues,
     open_app,
     print_json,
@@ -386,7 +386,8 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         }
         missing = _missing(app, selection.ids or frozenset(), frozenset[str]().union(*found.values()))
         counts = {queue: len(each) for queue, each in found.items() if each}
-        if counts and not (verb == "replay" and ids) and not confirm(options, _question(app, verb, counts)):
+        must_ask = counts and not (verb == "replay" and ids)
+        if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED
         # With the filters again: on RabbitMQ several letters may have one id.
         done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)

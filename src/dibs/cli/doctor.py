@@ -158,6 +158,7 @@ def _examine(options: argparse.Namespace) -> Scene:
         handover_timeout=_PATIENCE,
         may_declare=False,
         may_create=False,
+        own_queues=app.queue_names.union(options.names) if options.app else None,
     )
     try:
         with suppress(BrokerError):  # the examination reports it

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import DECLINED, add_json, add_yes, confirm, print_json, print_table
+from dibs.cli.arguments import DECLINED, add_json, add_yes, confirm_removal, print_json, print_table
 from dibs.cli.filters import suggesting_queues
 from dibs.cli.padding import remove_padding
 from dibs.text.escaping import visible
@@ -127,7 +127,8 @@ def run(options: argparse.Namespace) -> int:
             _show_plan(options, found, running)
             return 0
         bar.total = sum(count or 0 for counts in found.values() for count in counts.values())
-        if not confirm(options, f"Move {', '.join(found) or 'nothing'} from {origin.location} to {target.location}?"):
+        question = f"Move {', '.join(found) or 'nothing'} from {origin.location} to {target.location}?"
+        if not confirm_removal(options, question, origin, found):
             return DECLINED
         error: BrokerError | None = None
         with _stopping(mover):
@@ -152,10 +153,19 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else None
     namespace = app.namespace if app is not None else ""
+    own_queues = app.queue_names if app is not None else None
     with ExitStack() as stack:
         origin, target = (
             stack.enter_context(
-                closing(connect(url, namespace=namespace, handover_timeout=_PATIENCE, may_create=may_create))
+                closing(
+                    connect(
+                        url,
+                        namespace=namespace,
+                        handover_timeout=_PATIENCE,
+                        may_create=may_create,
+                        own_queues=own_queues,
+                    )
+                )
             )
             for url, may_create in ((options.source, False), (options.target, True))
         )

@@ -56,6 +56,8 @@ class LazyBroker:
         #: Whether `_broker` is the default file, and that file has not been seen yet.
         self._may_lack_default = False
         self._has_warned = False
+        #: True for a command without an app, which shows the queues of every namespace in an SQLite file.
+        self.shows_all_apps = False
         #: The given URL, resolved against the working directory of that moment.
         self._address: Address | None = None if url is None else read(url)
 
@@ -153,6 +155,7 @@ class LazyBroker:
             handover_timeout=self._handover_timeout,
             may_declare=self._may_declare,
             may_create=is_named if self._may_create is None else self._may_create,
+            own_queues=None if self.shows_all_apps else (),
         )
 
 

@@ -206,8 +206,10 @@ def _queues(source: DataSource, form: Form) -> list[str]:
 
 
 def _ticked(verb: str) -> Callable[[DataSource, Form], Question]:
-    def ask(_: DataSource, form: Form) -> Question:
-        return Question(f"{verb} {_letters(sum(map(len, form.letters().values())))}?")
+    def ask(source: DataSource, form: Form) -> Question:
+        letters = form.letters()
+        text = f"{verb} {_letters(sum(map(len, letters.values())))}?"
+        return Question(text, warning=source.describe_namespaces(letters))
 
     return ask
 
@@ -219,11 +221,13 @@ def _letters(count: int) -> str:
 def _all_fitting(verb: str) -> Callable[[DataSource, Form], Question]:
     def ask(source: DataSource, form: Form) -> Question:
         asked = now_ms()
-        count = sum(map(len, _fitting(source, form, asked).values()))
+        letters = _fitting(source, form, asked)
+        count = sum(map(len, letters.values()))
         queue = form.optional("queue")
         parts = [f"of queue {queue}" if queue else "of all queues"]
         parts += [f"{words} {form.optional(name)}" for name, words in _FILTER_WORDS.items() if form.optional(name)]
-        return Question(f"{verb} {_letters(count)} {', '.join(parts)}?", {"asked": asked, "count": count})
+        text = f"{verb} {_letters(count)} {', '.join(parts)}?"
+        return Question(text, {"asked": asked, "count": count}, source.describe_namespaces(letters))
 
     return ask
 

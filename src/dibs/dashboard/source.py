@@ -30,6 +30,7 @@ from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
 from dibs.process.cache import Cached
+from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -118,6 +119,11 @@ class DataSource:
         """The broker's ledger, after `_catch_up`."""
         self._catch_up()
         return self.broker.ledger
+
+    def describe_namespaces(self, queues: Collection[str]) -> str:
+        """Return a warning if no app is named and these queues are in namespaces, or else ""."""
+        is_mixed = self._app._connection.shows_all_apps and self.broker.capabilities.lists_queues  # noqa: SLF001
+        return describe_namespaces(queues) if is_mixed else ""
 
     def _catch_up(self) -> None:
         """Read the ledger to its end, once. On RabbitMQ that can take minutes.

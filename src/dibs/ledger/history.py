@@ -7,7 +7,7 @@ no transaction.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from heapq import merge
 from itertools import islice
@@ -17,6 +17,7 @@ import msgspec
 
 from dibs.ledger.schema import insert_into, select_list
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
+from dibs.ledger.tables import IN_SCOPE, scope
 from dibs.ledger.tally import Sums, Tally
 
 #: In ms: for how long a minute is remembered.
@@ -25,8 +26,6 @@ KEPT = 6 * 3_600_000
 _KEEPS = 8
 #: One job may have failed several times of late: so many times as many runs are looked at as failures are wanted.
 _MOST = 4
-#: Behind all names, as SQLite compares them.
-_LAST_CHARACTER = "\U0010ffff"
 
 # Served by the primary key. SQLite 3.40 says 0 to `RETURNING depth IS NULL` of a depth that is.
 _ADD = f"""
@@ -51,43 +50,43 @@ WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = 
 _PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
 _MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
-FROM dibs_minutes WHERE minute >= :since AND queue BETWEEN :low AND :high ORDER BY minute
+FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
 """  # noqa: S608
 # The lengths of time for which the newest jobs are kept.
 _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) LIMIT ?"
 # Served by dibs_over: whoever ended in this time and is kept for so long stands between these, others too. The last
 # columns tell who is meant, and back to which end all who are kept for so long were looked at.
-_OVER = """
+_OVER = f"""
 SELECT id, task, queue, attempt, started, ended, worker, state,
-       ended >= :since AND started IS NOT NULL AND queue BETWEEN :low AND :high, ended + keep - :keep
+       ended >= :since AND started IS NOT NULL AND {IN_SCOPE}, ended + keep - :keep
 FROM dibs_jobs WHERE state = :state AND state >= 4 AND ended + keep BETWEEN :since + :keep AND :now + :keep
 ORDER BY ended + keep DESC LIMIT :limit
-"""
+"""  # noqa: S608
 # Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
 _DEAD = """
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
 WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
 """
-_QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
+_QUEUES = f"SELECT name AS queue FROM dibs_queues WHERE {IN_SCOPE}"  # noqa: S608
 # Newest first by the row's number. A job that is forgotten took its runs along.
-_RUNS = """
+_RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :limit) AS past JOIN dibs_jobs ON dibs_jobs.id = job
-WHERE past.ended >= :since AND past.started IS NOT NULL AND queue BETWEEN :low AND :high
-"""
+WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
+"""  # noqa: S608
 # Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
 _DEAD_LAST = """
 SELECT id, task, queue, attempt, ifnull(ended, 0), worker, 'dead', reason, ifnull(death_error, error), private
 FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. Those whose job is over or was replayed meanwhile are left out.
-_FAILED_LAST = """
+_FAILED_LAST = f"""
 SELECT job, task, queue, past.attempt, ifnull(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
-WHERE state < 3 AND queue BETWEEN :low AND :high AND outcome IN ('retry', 'lost') AND NOT EXISTS (
+WHERE state < 3 AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
     SELECT 1 FROM dibs_runs AS later
     WHERE later.job = past.job AND later.outcome = 'dead' AND later.ended >= past.ended)
-"""
+"""  # noqa: S608
 _OUTCOMES = {3: "dead", 4: "done", 5: "cancelled"}
 
 
@@ -125,21 +124,29 @@ def forget(connection: sqlite3.Connection, now: int) -> None:
     connection.execute(_PRUNE, (now - KEPT,))
 
 
-def minutes(connection: sqlite3.Connection, since: int, *, prefix: str = "") -> list[Minute]:
+def minutes(
+    connection: sqlite3.Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()
+) -> list[Minute]:
     """Return what was recorded by minute and queue. See `Ledger.minutes`."""
-    rows = connection.execute(
-        _MINUTES, {"since": since - since % MINUTE, "low": prefix, "high": prefix + _LAST_CHARACTER}
-    )
+    rows = connection.execute(_MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
     return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
 
-def runs(connection: sqlite3.Connection, since: int, *, now: int, limit: int, prefix: str = "") -> PastRuns:
+def runs(
+    connection: sqlite3.Connection,
+    since: int,
+    *,
+    now: int,
+    limit: int,
+    prefix: str = "",
+    hidden: Collection[str] = (),
+) -> PastRuns:
     """Return the runs that ended since then, the latest first. See `Ledger.runs`.
 
     Where jobs are kept for many different lengths of time, some runs may be left out.
     """
-    wanted = {"since": since, "now": now, "limit": limit, "low": prefix, "high": prefix + _LAST_CHARACTER}
-    queues = connection.execute(_QUEUES, (wanted["low"], wanted["high"])).fetchall()
+    wanted = {"since": since, "now": now, "limit": limit, **scope(prefix, hidden)}
+    queues = connection.execute(_QUEUES, wanted).fetchall()
     read = partial(_to_run, prefix=prefix)
     dead = [map(read, connection.execute(_DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
     failed = [*map(read, connection.execute(_RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
@@ -160,10 +167,12 @@ def runs(connection: sqlite3.Connection, since: int, *, now: int, limit: int, pr
     return PastRuns(sorted(found.values(), key=_latest), whole_since)
 
 
-def failures(connection: sqlite3.Connection, *, limit: int, prefix: str = "") -> list[Failure]:
+def failures(
+    connection: sqlite3.Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()
+) -> list[Failure]:
     """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
-    wanted = {"limit": limit, "most": _MOST * limit, "low": prefix, "high": prefix + _LAST_CHARACTER}
-    queues = connection.execute(_QUEUES, (wanted["low"], wanted["high"])).fetchall()
+    wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
+    queues = connection.execute(_QUEUES, wanted).fetchall()
     read = partial(_to_failure, prefix=prefix)
     dead = [map(read, connection.execute(_DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
     again = sorted(map(read, connection.execute(_FAILED_LAST, wanted)), key=_when)

@@ -50,6 +50,12 @@ ADDITIONS = {
             running   INTEGER NOT NULL,
             PRIMARY KEY (namespace, worker, name)
         ) STRICT, WITHOUT ROWID""",
+    "dibs_owners": """
+        CREATE TABLE dibs_owners (           -- the apps that declared a queue whose name does not show its namespace
+            queue     TEXT NOT NULL,         -- with the namespace
+            namespace TEXT NOT NULL,
+            PRIMARY KEY (queue, namespace)
+        ) STRICT, WITHOUT ROWID""",
     "dibs_schedules": """
         CREATE TABLE dibs_schedules (
             namespace TEXT NOT NULL,

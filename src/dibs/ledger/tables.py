@@ -55,6 +55,9 @@ IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
 #: The time at which a job is really due.
 DUE = f"iif(due BETWEEN {PARKED} AND {2 * PARKED - 1}, nullif(due - {PARKED}, 0), due)"
 
+#: Selects the jobs of a namespace. Its parameters come from `scope`.
+IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))"
+
 #: The headers that may be shown and searched.
 HEADERS = "iif(private, NULL, headers)"
 
@@ -101,7 +104,7 @@ _RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs W
 _CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
 _FITS = f"""
 (:statuses IS NULL OR (1 << iif(state = 1 AND ifnull({DUE}, 0) <= :now, 0, state)) & :statuses)
-AND queue BETWEEN :low AND :high
+AND {IN_SCOPE}
 AND (:task IS NULL OR task = :task)
 AND (:reason IS NULL OR reason = :reason)
 AND (:since IS NULL OR max(ifnull(enqueued, 0), ifnull(started, 0), ifnull(ended, 0)) >= :since)
@@ -136,7 +139,7 @@ _PLACES = (
 )
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.
-_TASKS = "SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL AND +queue BETWEEN ? AND ?"
+_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL AND +{IN_SCOPE}"  # noqa: S608 -- of constants
 _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index.
 _BACKLOG = (
@@ -152,6 +155,16 @@ WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND +queue BETWEEN 
 """
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
+
+
+def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
+    """Return the parameters of `IN_SCOPE`.
+
+    Args:
+        prefix: the namespace with its dot, or "".
+        hidden: the stored names of other apps' queues that begin with the prefix.
+    """
+    return {"low": prefix, "high": prefix + _LAST_CHARACTER, "hidden": json.dumps(list(hidden))}
 
 
 def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
@@ -179,6 +192,7 @@ def jobs(
     selection: JobSelection,
     *,
     prefix: str = "",
+    hidden: Collection[str] = (),
     limit: int,
     after: str | None = None,
     now: int | None = None,
@@ -193,7 +207,7 @@ def jobs(
     Args:
         connection: to a file that has the tables.
         selection: which ones.
-        prefix: the namespace with its dot, or "".
+        prefix, hidden: see `scope`.
         limit: how many at the most.
         after: `next` of the page before.
         now: in ms since 1970; None: the time it is.
@@ -204,8 +218,7 @@ def jobs(
     now = now_ms() if now is None else now
     wanted = {
         "statuses": None if selection.statuses is None else sum(1 << _STATUSES.index(s) for s in selection.statuses),
-        "low": prefix + (selection.queue or ""),
-        "high": prefix + (_LAST_CHARACTER if selection.queue is None else selection.queue),
+        **scope(prefix, hidden),
         "task": selection.task,
         "reason": selection.reason,
         "since": selection.since,
@@ -213,8 +226,10 @@ def jobs(
         "before": _END if after is None else read_cursor(after),
         "first": -_END,
     }
-    if selection.queue is not None and connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
-        return Page([], None)  # else a slip in its name would cost a look at all jobs
+    if selection.queue is not None:
+        wanted["low"] = wanted["high"] = prefix + selection.queue
+        if connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
+            return Page([], None)  # else a slip in its name would cost a look at all jobs
     found: list[int] = []
     position, is_cut = 0, False
     for position, seq in _candidates(connection, wanted, selection, has_tasks=has_tasks):  # noqa: B007 -- the cursor
@@ -230,29 +245,31 @@ def jobs(
     return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
 
 
-def queues(connection: sqlite3.Connection, *, prefix: str = "") -> frozenset[str]:
-    """Return the names of the queues that there were. `prefix`: the namespace with its dot, or ""."""
+def queues(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+    """Return the names of the queues that there were. See `scope` for the arguments."""
     rows = connection.execute(_QUEUES, (prefix, prefix + _LAST_CHARACTER)).fetchall()
-    return frozenset(name.removeprefix(prefix) for (name,) in rows)
+    return frozenset(name.removeprefix(prefix) for (name,) in rows if name not in hidden)
 
 
-def tasks(connection: sqlite3.Connection, *, prefix: str = "") -> frozenset[str]:
-    """Return the names of the tasks that have recorded jobs. `prefix`: the namespace with its dot, or ""."""
-    return frozenset(task for (task,) in connection.execute(_TASKS, (prefix, prefix + _LAST_CHARACTER)))
+def tasks(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+    """Return the names of the tasks that have recorded jobs. See `scope` for the arguments."""
+    return frozenset(task for (task,) in connection.execute(_TASKS, scope(prefix, hidden)))
 
 
-def backlog(connection: sqlite3.Connection, *, prefix: str = "", budget: float = 3.0) -> Backlog:
+def backlog(
+    connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = (), budget: float = 3.0
+) -> Backlog:
     """Return how many jobs are ready or delayed, by queue and task.
 
     Args:
         connection: to a file that has the tables.
-        prefix: the namespace with its dot, or "".
+        prefix, hidden: see `scope`.
         budget: seconds that counting may take.
     """
     deadline = time.monotonic() + budget
     found: dict[tuple[str, str | None], int] = {}
     is_cut = False
-    for queue in sorted(queues(connection, prefix=prefix)):
+    for queue in sorted(queues(connection, prefix=prefix, hidden=hidden)):
         counted: Counter[tuple[str | None]] = Counter()
         for statement in _BACKLOG:
             rows = connection.execute(statement, (prefix + queue,))

@@ -15,11 +15,13 @@ from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
 from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.gate.report import SqliteGate
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
 from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.ownership import CLAIM, Ownership
 from dibs.brokers.sqlite.schedules import SqliteSchedules
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
@@ -61,7 +63,15 @@ _RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
 class SqliteBroker:
     """The queues of one file. Shared by threads; a forked child opens its own. Job ids are unique per file."""
 
-    def __init__(self, address: Address, *, namespace: str, handover_timeout: float, may_create: bool) -> None:
+    def __init__(
+        self,
+        address: Address,
+        *,
+        namespace: str,
+        handover_timeout: float,
+        may_create: bool,
+        own_queues: Collection[str] | None = None,
+    ) -> None:
         """Remember what to open; nothing is opened before its first use.
 
         Args:
@@ -70,6 +80,7 @@ class SqliteBroker:
             namespace: put before every queue's name, with a dot.
             handover_timeout: seconds that a write waits for others at the most.
             may_create: make the file where there is none.
+            own_queues: see `Ownership`.
         """
         self._path = Path(address.path or "")
         self._prefix = f"{namespace}." if namespace else ""
@@ -81,7 +92,8 @@ class SqliteBroker:
         self._is_path_checked = False
         #: Per process, as a fork may happen while another thread holds it.
         self._opening: dict[int, threading.RLock] = {}
-        self._ledger = SqliteLedger(self._open, prefix=self._prefix)
+        self._ownership = Ownership(self._prefix, own_queues)
+        self._ledger = SqliteLedger(self._open, self._ownership)
 
     @property
     def capabilities(self) -> Capabilities:
@@ -95,8 +107,10 @@ class SqliteBroker:
 
     def declare(self, queues: Sequence[Queue]) -> None:
         """Make these queues, where they don't exist."""
+        names = [queue.name for queue in queues]
+        self._ownership.add(names)
         if self._is_interrupted():
-            self._send_aside(Handover((), {self._prefix + queue.name for queue in queues}, 0))
+            self._send_aside(Handover((), {self._prefix + name for name in names}, 0))
             return
         opened = self._open()
         if opened.store.lending.acquire(timeout=PATIENCE):
@@ -106,11 +120,13 @@ class SqliteBroker:
         with opened.connection() as connection:
             with opened.store.read():
                 known = {name for name, _ in connection.execute(counts.NAMES)}
+                claims = self._ownership.missing_claims(connection, names)
             missing = [(stored,) for queue in queues if (stored := self._prefix + queue.name) not in known]
-            if missing:
+            if missing or claims:
                 refuse_deadlock(opened.store.path)
                 with opened.store.write(connection):
                     connection.executemany(ADD_QUEUE, missing)
+                    connection.executemany(CLAIM, claims)
 
     def send(self, messages: Sequence[Message]) -> Merged:
         """Hand messages over, all or none: they are on disk when this returns. See `Broker.send`."""
@@ -153,12 +169,13 @@ class SqliteBroker:
         return consumer
 
     def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
-        """Return all queues of the namespace, by name. It can list them, so `names` are not looked for."""
-        del names
+        """Return the app's queues and the existing ones among `names`, by name."""
         opened = self._open()
         with opened.connection() as connection, opened.store.read():
             opened.store.check(connection)  # who only looks on would go on with a file that was removed
-            return counts.queues(opened.store, connection, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection, names)
+            found = counts.queues(opened.store, connection, prefix=self._prefix)
+        return [info for info in found if self._prefix + info.name not in hidden]
 
     def dead(
         self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
@@ -216,12 +233,13 @@ class SqliteBroker:
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs: those that wait at once; those that run are ended by their worker. See `Broker.cancel`."""
         opened = self._open()
-        answers: dict[str, CancelAnswer] = {}
-        left = list(dict.fromkeys(ids))
+        answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
+        left = list(answers)
         while left:
             part, left = left[:BATCH], left[BATCH:]
             with opened.connection() as connection, opened.store.write(connection, size=len(part) * 512):
-                requested = cancels.request(connection, part, prefix=self._prefix)
+                jobs = self._ownership.own_jobs(connection, merges.resolve(connection, part))
+                requested = cancels.request(connection, jobs, prefix=self._prefix)
             opened.waiters.wake(requested.cancelled)
             for worker in {receipt >> CLAIM_BITS for receipt in requested.receipts}:
                 poke(fifo_path(opened.store.directory, worker), CANCELS)
@@ -238,7 +256,7 @@ class SqliteBroker:
     @property
     def gate(self) -> SqliteGate:
         """The unique and limited jobs."""
-        return SqliteGate(self._open, prefix=self._prefix)
+        return SqliteGate(self._open, self._ownership)
 
     @property
     def schedules(self) -> SqliteSchedules:
@@ -321,7 +339,8 @@ class SqliteBroker:
         with self._open().store.read():
             found = connection.execute(_KNOWS, (stored,)).fetchone()
             if found is None:
-                names = tables.queues(connection, prefix=self._prefix)
+                hidden = self._ownership.foreign_queues(connection)
+                names = tables.queues(connection, prefix=self._prefix, hidden=hidden)
                 close = " or ".join(map(repr, nearest(queue, names)))
                 advice = f"Did you mean {close}?" if close else "List the queues with: dibs queues"
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from dibs.brokers.contract import CancelAnswer
-from dibs.brokers.sqlite.gate import merges
 from dibs.ledger import forgetting
 from dibs.ledger.life import PRIVATE_NOTE
 from dibs.model.message import now_ms
@@ -63,9 +62,9 @@ class Requested(NamedTuple):
     has_private: bool
 
 
-def request(connection: sqlite3.Connection, ids: Sequence[str], *, prefix: str) -> Requested:
-    """Have these jobs cancelled."""
-    now, jobs = now_ms(), merges.resolve(connection, ids)
+def request(connection: sqlite3.Connection, jobs: Mapping[str, str], *, prefix: str) -> Requested:
+    """Cancel jobs. `jobs` maps each id that the caller gave to its job's, which differs for a merged call."""
+    now = now_ms()
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
     has_private = False

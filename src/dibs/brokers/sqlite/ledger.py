@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
 
@@ -14,6 +14,7 @@ from dibs.brokers.sqlite import counts
 from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Standing, Worker, examine, snapshot_path
 from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.ownership import Ownership
 from dibs.ledger import history, tables
 from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.ready import ready_times
@@ -31,18 +32,19 @@ _SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 
 
 class SqliteLedger:
-    """The record of jobs of one namespace. Shared by threads."""
+    """The record of jobs of one app. Shared by threads."""
 
-    def __init__(self, open: Callable[[], Opened], *, prefix: str) -> None:  # noqa: A002 -- what it does
+    def __init__(self, open: Callable[[], Opened], ownership: Ownership) -> None:  # noqa: A002 -- what it does
         """Look at nothing yet.
 
         Args:
             open: returns what this process has open, opening it first where need be.
-            prefix: the namespace with its dot, or "".
+            ownership: the app's part of the file.
         """
         self._open = open
         self.on_progress: Callable[[int, int], None] | None = None
-        self._prefix = prefix
+        self._ownership = ownership
+        self._prefix = ownership.prefix
 
     @property
     def missed(self) -> int:
@@ -57,12 +59,14 @@ class SqliteLedger:
         with self._open().snapshot() as connection:
             found = tables.job(connection, id, prefix=self._prefix)
             found = found or tables.job(connection, merges.resolve(connection, [id])[id], prefix=self._prefix)
-            return None if found is None else _with_workers(connection, [found])[0]
+            if found is None or self._prefix + found.queue in self._ownership.foreign_queues(connection):
+                return None
+            return _with_workers(connection, [found])[0]
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._open().snapshot() as connection:
-            jobs = merges.resolve(connection, ids)
+            jobs = self._resolve(connection, ids)
             infos = _with_workers(connection, tables.find(connection, set(jobs.values()), prefix=self._prefix))
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
@@ -70,18 +74,21 @@ class SqliteLedger:
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
         """Return a page of the jobs that are meant, newest first. See `Ledger.jobs`."""
         with self._open().snapshot() as connection:
-            page = tables.jobs(connection, selection, prefix=self._prefix, limit=limit, after=after)
+            hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
+            page = tables.jobs(connection, selection, prefix=self._prefix, hidden=hidden, limit=limit, after=after)
             return msgspec.structs.replace(page, jobs=_with_workers(connection, page.jobs))
 
     def queues(self) -> frozenset[str]:
         """Return the names of the queues that it has heard of."""
         with self._open().snapshot() as connection:
-            return tables.queues(connection, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return tables.queues(connection, prefix=self._prefix, hidden=hidden)
 
     def tasks(self) -> frozenset[str]:
         """Return the names of the tasks that have recorded jobs."""
         with self._open().snapshot() as connection:
-            return tables.tasks(connection, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return tables.tasks(connection, prefix=self._prefix, hidden=hidden)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
@@ -95,13 +102,18 @@ class SqliteLedger:
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
         with self._open().snapshot() as connection:
-            return tables.backlog(connection, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return tables.backlog(connection, prefix=self._prefix, hidden=hidden)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of how the job ends. See `Ledger.watch`.
 
         A job of this process that is not there is over: it was handed over.
         """
+        if not is_ours and self._is_foreign(id):
+            unknown: Future[Ending | None] = Future()
+            unknown.set_result(None)
+            return unknown
         waiting = self._open().waiting(self._prefix)
         future = waiting.watch(id, is_ours=is_ours)
         if not future.done() or future.exception() or future.result() not in (None, Ending(status="forgotten")):
@@ -115,9 +127,12 @@ class SqliteLedger:
         directory = self._open().store.directory
         with self._open().snapshot() as connection:
             workers = [Worker(*row) for row in connection.execute(counts.WORKERS).fetchall()]
+            hidden = self._ownership.foreign_queues(connection)
         found = []
         for worker in workers:
-            queues = [queue for queue in json.loads(worker.queues) if queue.startswith(self._prefix)]
+            queues = [
+                queue for queue in json.loads(worker.queues) if queue.startswith(self._prefix) and queue not in hidden
+            ]
             if not queues:
                 continue
             snapshot = _read(snapshot_path(directory, worker.id))
@@ -131,24 +146,35 @@ class SqliteLedger:
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over."""
         with self._open().snapshot() as connection:
-            jobs = merges.resolve(connection, ids)
+            jobs = self._resolve(connection, ids)
             found = tables.endings(connection, set(jobs.values()), prefix=self._prefix)
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what was recorded by minute and queue. See `Ledger.minutes`."""
         with self._open().snapshot() as connection:
-            return history.minutes(connection, since, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return history.minutes(connection, since, prefix=self._prefix, hidden=hidden)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
         with self._open().snapshot() as connection:
-            return history.runs(connection, since, now=now_ms(), limit=limit, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return history.runs(connection, since, now=now_ms(), limit=limit, prefix=self._prefix, hidden=hidden)
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
         with self._open().snapshot() as connection:
-            return history.failures(connection, limit=limit, prefix=self._prefix)
+            hidden = self._ownership.foreign_queues(connection)
+            return history.failures(connection, limit=limit, prefix=self._prefix, hidden=hidden)
+
+    def _resolve(self, connection: sqlite3.Connection, ids: Collection[str]) -> Mapping[str, str]:
+        """Return the id of the job that does each call's work, unless that job is another app's."""
+        return self._ownership.own_jobs(connection, merges.resolve(connection, ids))
+
+    def _is_foreign(self, job_id: str) -> bool:
+        with self._open().snapshot() as connection:
+            return not self._resolve(connection, [job_id])
 
 
 def _with_workers(connection: sqlite3.Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:

@@ -128,7 +128,7 @@ class SqliteSource:
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
         """Return what there is of each queue; what movers that died had marked counts as what it was."""
-        infos = {info.name: info for info in self._count(()) if not names or info.name in names}
+        infos = {info.name: info for info in self._count(names) if not names or info.name in names}
         for name in names:
             if name not in infos:
                 raise UnknownQueue(

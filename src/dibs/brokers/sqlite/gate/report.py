@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sqlite3
 from collections.abc import Callable
 
@@ -9,11 +10,15 @@ from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_re
 from dibs.brokers.sqlite.gate import numbers
 from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, blocked_queues, decode_keys
 from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.ownership import Ownership
 from dibs.brokers.sqlite.wake import SLOTS
 from dibs.ledger.tables import IS_PARKED, PARKED
 from dibs.model.message import now_ms
 
-_IS_OURS = "queue IN (SELECT name FROM dibs_queues WHERE substr(name, 1, length(:prefix)) = :prefix)"
+_IS_OURS = """queue IN (
+    SELECT name FROM dibs_queues
+    WHERE substr(name, 1, length(:prefix)) = :prefix AND name NOT IN (SELECT value FROM json_each(:hidden)))
+"""
 _COLUMNS = f"""
 {HEADER}, ifnull(task, ''), substr(queue, length(:prefix) + 1),
 iif(state = 2, 'running', iif(due <= {PARKED} + :now, 'ready', 'delayed')), id
@@ -31,9 +36,10 @@ _ONE = f"SELECT {_COLUMNS} FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_
 class SqliteGate:
     """See `Gate`."""
 
-    def __init__(self, open_file: Callable[[], Opened], *, prefix: str) -> None:
+    def __init__(self, open_file: Callable[[], Opened], ownership: Ownership) -> None:
         self._open = open_file
-        self._prefix = prefix
+        self._ownership = ownership
+        self._prefix = ownership.prefix
 
     def report(self) -> GateReport:
         """Return what runs and what waits."""
@@ -64,5 +70,6 @@ class SqliteGate:
         opened.board.wake(queues, SLOTS)
 
     def _groups(self, connection: sqlite3.Connection, query: str, **values: str) -> list[Group]:
-        rows = connection.execute(query, {"prefix": self._prefix, "now": now_ms(), **values})
+        hidden = json.dumps(list(self._ownership.foreign_queues(connection)))
+        rows = connection.execute(query, {"prefix": self._prefix, "hidden": hidden, "now": now_ms(), **values})
         return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]

@@ -1,0 +1,68 @@
+"""Which queues and jobs of a shared file belong to an app.
+
+A stored name does not tell: `billing.mail` is queue `mail` of the namespace `billing`, or a queue of an app without
+a namespace. So an app records its claim when it declares a queue with a dot. If no app has claimed such a queue, it
+belongs to each namespace that its name begins with.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Collection, Mapping
+
+# Reads the list of queues, and the primary key of dibs_owners for each.
+_FOREIGN_QUEUES = """
+SELECT name FROM dibs_queues
+WHERE substr(name, 1, length(:prefix)) = :prefix AND instr(substr(name, length(:prefix) + 1), '.')
+  AND NOT ifnull((SELECT max(namespace = :prefix) FROM dibs_owners WHERE queue = name), :prefix != '')
+"""
+# Served by the index of the ids.
+_JOBS_IN = """
+SELECT id FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND +queue IN (SELECT value FROM json_each(?))
+"""
+# Served by the primary key.
+_IS_CLAIMED = "SELECT 1 FROM dibs_owners WHERE queue = ? AND namespace = ?"
+CLAIM = "INSERT OR IGNORE INTO dibs_owners (queue, namespace) VALUES (?, ?)"
+
+
+class Ownership:
+    """An app's part of the file.
+
+    Args:
+        prefix: the namespace with its dot, or "".
+        own_queues: queues of the app that it may not have declared in this file. None means that there is no app,
+            so no queue is foreign and none is claimed.
+    """
+
+    def __init__(self, prefix: str, own_queues: Collection[str] | None) -> None:
+        self.prefix = prefix
+        self._own_queues = None if own_queues is None else set(own_queues)
+
+    def add(self, queues: Collection[str]) -> None:
+        """Count these queues as the app's in this process, even before their claims are stored."""
+        if self._own_queues is not None:
+            self._own_queues.update(queues)
+
+    def foreign_queues(self, connection: sqlite3.Connection, named: Collection[str] = ()) -> frozenset[str]:
+        """Return the stored names that begin with the prefix but are another app's, except the `named` queues."""
+        if self._own_queues is None:
+            return frozenset()
+        found = frozenset(name for (name,) in connection.execute(_FOREIGN_QUEUES, {"prefix": self.prefix}))
+        return found.difference(self.prefix + name for name in (*self._own_queues, *named))
+
+    def own_jobs(self, connection: sqlite3.Connection, jobs: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the entries of `jobs`, a mapping to job ids, whose job is not in a foreign queue."""
+        if not (queues := self.foreign_queues(connection)):
+            return jobs
+        rows = connection.execute(_JOBS_IN, (json.dumps(list(jobs.values())), json.dumps(list(queues))))
+        foreign = {job_id for (job_id,) in rows}
+        return {asked: job_id for asked, job_id in jobs.items() if job_id not in foreign}
+
+    def missing_claims(self, connection: sqlite3.Connection, queues: Collection[str]) -> list[tuple[str, str]]:
+        """Return the parameters of `CLAIM` for those of the app's queues that need one."""
+        if self._own_queues is None:
+            return []
+        claims = [(self.prefix + name, self.prefix) for name in queues if "." in name or "." in self.prefix[:-1]]
+        return [claim for claim in claims if connection.execute(_IS_CLAIMED, claim).fetchone() is None]
