@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import time
 import uuid
@@ -113,3 +114,25 @@ def test_a_message_reads_its_body_as_text_and_json() -> None:
         _ = Message(body=b"\xff", queue="q", id="1").text
     with pytest.raises(msgspec.DecodeError):
         Message(body=b"Pune...", queue="q", id="1").json()
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        *('{"é": [1]}'.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "utf-32-le")),
+        "7".encode("utf-16-le"),
+        b"[NaN, Infinity, -Infinity, 1e999]",
+        b"[%d, %d]" % (2**64 + 1, -(10**400)),
+        rb'{"\ud83d": "\ude00"}',
+        b'"\xed\xa0\xbd"',
+    ],
+    ids=lambda body: repr(body[:12]),
+)
+def test_json_reads_what_the_standard_library_reads(body):
+    assert repr(Message(body=body, queue="q", id="1").json()) == repr(json.loads(body))
+
+
+@pytest.mark.parametrize("body", [b"", b'"\xff"', b"[" * 500_000, b"9" * 5000], ids=range(4))
+def test_json_has_one_error_for_every_body_that_it_cannot_read(body):
+    with pytest.raises(msgspec.DecodeError):
+        Message(body=body, queue="q", id="1").json()

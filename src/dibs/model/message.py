@@ -100,12 +100,20 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
         )
 
     def json(self) -> Any:
-        """Return the body decoded from JSON.
+        """Return the body decoded from JSON, as `json.loads` reads it.
 
         Raises:
             msgspec.DecodeError: the body is not JSON.
         """
-        return msgspec.json.decode(self.body)
+        try:
+            return msgspec.json.decode(self.body)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            import json  # noqa: PLC0415 -- keeps `import dibs` light
+
+        try:  # slower, but it also reads UTF-16 and UTF-32, a byte order mark, NaN and half a surrogate pair
+            return json.loads(self.body)
+        except (ValueError, RecursionError) as error:
+            raise msgspec.DecodeError(f"JSON is malformed: {error}") from None
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
