@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 
 from dibs.errors import BadOption, UsageError
+from dibs.model.amounts import check_number
 from dibs.model.headers import TICK, user_headers
 from dibs.model.message import Message, enqueue_time, to_datetime
 from dibs.model.options import Policy
@@ -177,21 +178,18 @@ class CurrentJob(msgspec.Struct, frozen=True):
         Raises:
             BadOption: a value is invalid.
         """
-        _check_amount("done", done)
+        done = _check_amount("done", done)
         if total is not None:
-            _check_amount("total", total)
+            total = _check_amount("total", total)
         if not isinstance(note, str):
-            raise BadOption(f"progress(note={note!r}): must be text.")
+            raise BadOption(f"progress(note={note!r:.80}): must be text, not {type(note).__name__}.")
         if len(note) > _NOTE_CHARACTERS:
             raise BadOption(f"progress(note={note[:40]!r}…): {len(note)} characters, at most {_NOTE_CHARACTERS}.")
-        # NumPy's numbers and texts pass for Python's, but msgspec does not write them.
-        self._watch.progress(float(done), None if total is None else float(total), str(note))
+        self._watch.progress(done, total, str(note))  # msgspec does not write a subclass of str
 
 
-def _check_amount(name: str, amount: float) -> None:
-    # What is no number at all can't be compared; NaN is not even equal to itself.
-    if not isinstance(amount, (int, float)) or not 0 <= amount <= _LARGEST:
-        raise BadOption(f"progress({name}={amount!r}): must be a number from 0 to {_LARGEST:.0f}.")
+def _check_amount(name: str, amount: float) -> float:
+    return float(check_number(f"progress({name}", amount, 0, _LARGEST, "a number from 0 to 9007199254740992"))
 
 
 #: Set around each run; a thread or a coroutine sees its own.

@@ -7,8 +7,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from dibs.errors import BadOption
-from dibs.model.message import LONGEST_DELAY, Message, to_datetime
+from dibs.model.amounts import check_seconds
+from dibs.model.message import Message, to_datetime
 
 #: Why a message became a dead letter.
 Reason = Literal[
@@ -97,11 +97,8 @@ class Retry(BaseException):
 
     def __init__(self, reason: str = "", *, delay: float | dt.timedelta | None = None) -> None:
         super().__init__(reason)
-        seconds = delay.total_seconds() if isinstance(delay, dt.timedelta) else delay
-        if seconds is not None and not (isinstance(seconds, (int, float)) and 0 <= seconds <= LONGEST_DELAY):
-            raise BadOption(f"Retry(delay={delay!r}): must be from 0 seconds to 400 days.")
         #: Seconds until the next attempt; None lets the task's backoff decide.
-        self.delay = None if seconds is None else float(seconds)
+        self.delay = None if delay is None else float(check_seconds("Retry(delay", delay))
 
 
 class Bury(BaseException):

@@ -66,5 +66,5 @@ def test_the_default_spreads_eight_retries_over_about_an_hour() -> None:
     ids=str,
 )
 def test_a_backoff_that_makes_no_sense_is_refused(wrong: dict[str, Any]) -> None:
-    with pytest.raises(BadOption, match="is invalid"):
+    with pytest.raises(BadOption, match=rf"^Backoff\(.*{next(iter(wrong))}=.* must be"):
         Backoff(**wrong)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import math
 import os
 import threading
 
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
-from dibs.errors import BadOption, StoreUnusable
+from dibs.errors import StoreUnusable
+from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, of_file
 from dibs.text import notices
 from dibs.text.escaping import trimmed
+
+#: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
+_LONGEST_HANDOVER = 24 * 86400.0
 
 
 class ProcessLock:
@@ -40,11 +43,12 @@ class LazyBroker:
     """
 
     def __init__(self, url: str | None, *, namespace: str, handover_timeout: float, may_declare: bool) -> None:
-        if not 0 < handover_timeout < math.inf:
-            raise BadOption(f"handover_timeout={handover_timeout}: must be above 0 seconds.")
+        seconds = check_seconds(
+            "handover_timeout", handover_timeout, ABOVE_ZERO, FINITE, "above 0 seconds and finite"
+        )
         self._given_url = url
         self._namespace = namespace
-        self._handover_timeout = handover_timeout
+        self._handover_timeout = min(seconds, _LONGEST_HANDOVER)
         self._may_declare = may_declare
         #: None: only a file that a URL names.
         self._may_create: bool | None = None

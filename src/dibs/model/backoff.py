@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 
 from dibs.errors import BadOption
+from dibs.model.amounts import FINITE, check_number, check_seconds
 from dibs.model.message import LONGEST_DELAY
 
 
@@ -27,10 +30,11 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
     jitter: bool = True
 
     def __post_init__(self) -> None:
-        numbers = (self.first, self.factor, self.limit)
-        if not all(isinstance(number, (int, float)) for number in numbers) or not (
-            0 <= self.first <= self.limit <= LONGEST_DELAY and self.factor >= 1
-        ):
+        for name, check in (("first", check_seconds), ("factor", check_number), ("limit", check_seconds)):
+            high = math.inf if name == "factor" else FINITE
+            number = check(f"Backoff({name}", getattr(self, name), -FINITE, high, "a finite number")
+            msgspec.structs.force_setattr(self, name, number)
+        if not (0 <= self.first <= self.limit <= LONGEST_DELAY and self.factor >= 1):
             raise BadOption(
                 f"Backoff(first={self.first!r}, factor={self.factor!r}, limit={self.limit!r}) is invalid: first "
                 "must be at least 0, factor at least 1, and limit from first to 400 days in seconds."
@@ -42,7 +46,7 @@ class Backoff(msgspec.Struct, frozen=True, kw_only=True):
         Source: "equal jitter", Brooker, AWS Architecture Blog, 2015.
         """
         try:
-            delay = float(min(self.limit, self.first * self.factor ** (attempt - 1)))
+            delay = float(min(self.limit, self.first * float(self.factor) ** (attempt - 1)))
         except OverflowError:
             delay = float(self.limit)
         if not self.jitter:

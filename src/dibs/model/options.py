@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import datetime as dt
 import math
+import sys
 from collections.abc import Iterator, Mapping
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, TypeVar
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, force_setattr, replace
 
 from dibs.errors import BadOption
+from dibs.model.amounts import ABOVE_ZERO, FINITE, check_integer, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
+from dibs.model.numpy_scalars import from_numpy
 from dibs.outcome import Bury, JobTimeout, Retry
 from dibs.text import habits
 from dibs.text.spelling import did_you_mean
@@ -26,6 +29,8 @@ from dibs.text.spelling import did_you_mean
 #: The exceptions that `retry_on` and `bury_on` accept.
 ErrorKind = type[Exception] | type[JobTimeout]
 ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
+#: An option of another type, such as a NumPy scalar, is converted, because schedules store their options.
+_PLAIN = frozenset((type(None), bool, int, float, str, dt.timedelta))
 
 
 class TaskOptions(TypedDict, total=False):
@@ -63,10 +68,12 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     timeout: float | None = None
 
     def __post_init__(self) -> None:
-        if not (isinstance(self.retries, int) and self.retries >= 0):
-            raise BadOption(f"retries={self.retries!r}: must be 0 (run once) or more.")
-        if self.timeout is not None and not (_is_number(self.timeout) and 0 < self.timeout < math.inf):
-            raise BadOption(f"timeout={self.timeout!r}: must be above 0 seconds, or None for no limit.")
+        retries = check_integer("retries", self.retries, 0, math.inf, "0 (run once) or more")
+        force_setattr(self, "retries", min(retries, sys.maxsize))
+        if self.timeout is not None:
+            rule = "above 0 seconds and finite, or None for no limit"
+            timeout = check_seconds("timeout", self.timeout, ABOVE_ZERO, FINITE, rule)
+            force_setattr(self, "timeout", min(timeout, LONGEST_DELAY))
         if not isinstance(self.backoff, Backoff):
             raise BadOption(f"backoff={self.backoff!r}: must be a Backoff, as in Backoff(first=15, limit=3600).")
         for name, kinds in (("retry_on", self.retry_on or ()), ("bury_on", self.bury_on)):
@@ -113,17 +120,25 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         check_queue_name(self.queue)
-        if not (isinstance(self.priority, int) and 0 <= self.priority <= 9):
-            raise BadOption(f"priority={self.priority!r}: must be from 0 (last) to 9 (first).")
+        force_setattr(self, "priority", check_integer("priority", self.priority, 0, 9, "from 0 (last) to 9 (first)"))
         if self.delay is not None and self.at is not None:
             raise BadOption("delay= and at= were both given; give one.")
         if self.at is not None and not isinstance(self.at, dt.datetime):
-            raise BadOption(f"at={self.at!r}: must be an aware datetime. For seconds from now, use delay=.")
+            raise BadOption(
+                f"at={self.at!r:.80}: must be an aware datetime, not {type(self.at).__name__}. For seconds from now, "
+                "use delay=."
+            )
         if self.id is not None:
             check_id(self.id)
+        for name in ("queue", "id", "private"):
+            if type(value := getattr(self, name)) not in _PLAIN:
+                force_setattr(self, name, from_numpy(value))
+        for name in ("delay", "expires", "keep"):
+            if type(value := getattr(self, name)) not in _PLAIN and not isinstance(value, dt.datetime):
+                force_setattr(self, name, check_seconds(name, value))
         self.due(0)
         self.deadline(0)
-        _seconds("keep", self.keep)
+        check_seconds("keep", self.keep)
 
     def due(self, now: int) -> int | None:
         """Return the earliest start in ms since 1970, or None for at once."""
@@ -150,7 +165,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             content_type=content_type,
             headers=dict(headers) if headers else {},
             priority=self.priority,
-            keep=_seconds("keep", self.keep),
+            keep=float(check_seconds("keep", self.keep)),
             is_private=bool(self.private),
         )
 
@@ -161,6 +176,14 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if self.delay is None and self.at is None and self.expires is None:
             return filled
         return replace(filled, due=self.due(now), expires=self.deadline(now))
+
+
+_Checked = TypeVar("_Checked", Options, Policy)
+
+
+def replace_checked(options: _Checked, **changes: Any) -> _Checked:
+    """Return a copy with other values, and check them. `replace` checks nothing in msgspec 0.19."""
+    return type(options)(**asdict(options) | changes)
 
 
 def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:
@@ -202,15 +225,4 @@ def _moment(name: str, value: float | dt.timedelta | dt.datetime | None, now: in
                 raise BadOption(f"{name}={value!r} has no time zone. Use an aware datetime, e.g. datetime.now(UTC).")
             return int(value.timestamp() * 1000)
         case _:
-            return now + round(_seconds(name, value) * 1000)
-
-
-def _seconds(name: str, value: float | dt.timedelta) -> float:
-    seconds = value.total_seconds() if isinstance(value, dt.timedelta) else value
-    if not (_is_number(seconds) and 0 <= seconds <= LONGEST_DELAY):
-        raise BadOption(f"{name}={value!r}: must be from 0 seconds to 400 days.")
-    return float(seconds)
-
-
-def _is_number(value: Any) -> bool:
-    return isinstance(value, (int, float))
+            return now + round(check_seconds(name, value) * 1000)
