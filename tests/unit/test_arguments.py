@@ -130,10 +130,11 @@ def test_each_parameter_gets_its_own_warning_also_in_a_coroutine(app):
     assert {warning.filename for warning in caught} == {__file__}
 
 
-def test_values_of_a_precise_annotation_are_not_searched(app, monkeypatch):
-    monkeypatch.delattr("dibs.functions.changes.find_change")
+@pytest.mark.parametrize(("hint", "value"), [(int, 1), (str | None, "a"), (None, 1.5), (dict, {"a": [1, {"b": 2}]})])
+def test_plain_json_is_not_compared_part_by_part(app, monkeypatch, hint, value):
+    monkeypatch.delattr("dibs.functions.changes._Comparison")
 
-    assert echo_task(app, dict[int, list[dt.date]]).enqueue({1: [DAY]}).status() == "ready"
+    assert echo_task(app, hint).enqueue(value).status() == "ready"
 
 
 @pytest.mark.parametrize("mark", ["pk", "id", "_sa_instance_state"])

@@ -218,8 +218,10 @@ def test_an_annotation_without_a_json_form_is_told(app: Dibs) -> None:
     def work() -> int | set[str] | list[str]:
         return 1
 
+    with pytest.warns(UserWarning, match="cannot be restored"):
+        job = ended(app, work)
     with pytest.raises(ResultNotKept, match="has no JSON form"):
-        ended(app, work).result()
+        job.result()
 
 
 def test_what_has_no_json_form_is_done_and_not_kept(app: Dibs) -> None:

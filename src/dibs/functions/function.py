@@ -11,15 +11,20 @@ import os
 import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dibs.errors import BadArguments, BadOption, BadTask
 from dibs.functions.module import MAIN, name_program
 from dibs.model import textual
-from dibs.model.codec import ENCODER, SCALARS, contains_nan, find_non_json, no_json_form, one_line
+from dibs.model.codec import ENCODER, SCALARS, contains_nan, no_json_form, one_line
+from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
+from dibs.model.paths import find_unwritable, format_path
 from dibs.text import habits, notices
+
+if TYPE_CHECKING:
+    from dibs.functions.changes import ChangeReporter
 
 _Kind = inspect.Parameter
 #: Takes the positional and keyword arguments of a call, and returns some of them by name.
@@ -47,9 +52,12 @@ class _Body(msgspec.Struct, forbid_unknown_fields=True):
 class Signature:
     """Checks, encodes and decodes the calls of one task."""
 
-    def __init__(self, function: Callable[..., Any], name: str) -> None:
+    def __init__(self, function: Callable[..., Any], name: str, *, is_private: bool = False) -> None:
         self._function = function
         self._name = name
+        #: The keys of a private task's dicts are data, which no message may show.
+        self._is_private = is_private
+        self._is_result_checked = False
         try:
             self._signature = signature_of(function)
         except (TypeError, ValueError) as error:
@@ -85,14 +93,14 @@ class Signature:
             self._blame(self._bind(args, kwargs))
         types = (*map(type, args),)  # faster than `tuple`
         if kwargs or types != self._sure_types:
-            is_flat = not kwargs and SCALARS.issuperset(types)
-            if not (is_flat and self._is_untyped) and self._read_at_once(body) is None:
-                try:
-                    self._decode_values(body)
-                except Unreadable as error:
-                    raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
-            if not is_flat and self._loose and find_non_json([*args, *kwargs.values()]):
-                self._warn_of_changes(args, kwargs)
+            is_flat = SCALARS.issuperset(types) and (not kwargs or SCALARS.issuperset(map(type, kwargs.values())))
+            if not (is_flat and self._is_untyped):
+                found = None if kwargs else self._read_at_once(body)
+                received = self._read_own(body) if found is None else msgspec.structs.astuple(found)
+                if not is_flat or self._takes_bytes:
+                    self._warn_of_changes(args, kwargs, received)
+        if not self._is_result_checked:
+            self._check_result_annotation()
         return body
 
     def select(self, option: str, names: str | Sequence[str]) -> Selector:
@@ -137,32 +145,57 @@ class Signature:
             raise BadTask(f"{self._name}{self._signature} must take one argument, the {kind.__name__}.")
         vars(self)["_hints"] = {self._names(1)[0]: kind}
 
-    def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    def _read_own(self, body: bytes) -> list[Any]:
+        """Return the values that a worker will decode from a body that was just encoded, in order."""
+        try:
+            args, kwargs = self._decode_values(body)
+        except Unreadable as error:
+            raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
+        return [*args, *kwargs.values()]
+
+    def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]
-        for name, value in zip(names, (*args, *kwargs.values()), strict=True):
-            if type(value) not in SCALARS and (find := self._loose.get(name)) and (change := find(value)):
-                notices.warn(
-                    f"Parameter {name!r} of task {self._name}: {change}. Annotate the parameter with the exact type, "
-                    "as in `when: datetime` or `amounts: dict[int, Decimal]`."
-                )
-                self._loose.pop(name, None)
+        for name, sent, arriving in zip(names, (*args, *kwargs.values()), received, strict=False):
+            if text := self._changes.describe_new(name, sent, arriving):
+                notices.warn(f"Parameter {name!r} of task {self._name}: {text}")
+
+    def _check_result_annotation(self) -> None:
+        """Warn before the first job if its result could not be read afterwards."""
+        hint, problem = self._hints.get("return", Any), None
+        if hint not in (Any, type(None), typing.NoReturn, typing.Never, *_SURE):
+            from dibs.functions.changes import find_unknown_class  # noqa: PLC0415 -- see `_changes`
+
+            try:
+                if unknown := find_unknown_class(self._result_decoder.type):
+                    problem = f"type {unknown} has no JSON form"
+            except BadTask as error:
+                problem = one_line(typing.cast("Exception", error.__cause__))
+        if problem is not None:
+            notices.warn(
+                f"The result of task {self._name} is annotated {hint!r}, which cannot be restored from JSON: "
+                f"{problem}. job.result() may raise ResultNotKept. Annotate the result with one supported type, or "
+                "with Any for plain JSON."
+            )
+        self._is_result_checked = True
 
     @functools.cached_property
     def _is_untyped(self) -> bool:
         return all(decoder.type is Any for decoder in self._decoders.values())
 
     @functools.cached_property
-    def _loose(self) -> dict[str, Callable[[Any], str | None]]:
-        """The search for changes of each parameter that has no precise annotation and has had no warning yet."""
-        if all(decoder.type in tuple(_SURE) for decoder in self._decoders.values()):
-            return {}
-        from dibs.functions import changes  # noqa: PLC0415 -- tasks with simple annotations do not need `msgspec.inspect`
+    def _takes_bytes(self) -> bool:
+        """Whether a str may be read as base64, which is the only way in which a scalar changes."""
+        hints = [decoder.type for decoder in self._decoders.values()]
+        for hint in hints:
+            hints += typing.get_args(hint)
+        return bytes in hints or bytearray in hints
 
-        return {
-            name: functools.partial(changes.find_change, root=shape)
-            for name, decoder in self._decoders.items()
-            if (shape := changes.loose_shape(decoder.type)) is not None
-        }
+    @functools.cached_property
+    def _changes(self) -> ChangeReporter:
+        from dibs.functions.changes import ChangeReporter  # noqa: PLC0415 -- simple calls need no `msgspec.inspect`
+
+        hints = {name: decoder.type for name, decoder in self._decoders.items()}
+        return ChangeReporter(hints, hides_keys=self._is_private)
 
     def decode(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and keyword arguments in a body, as their annotations say.
@@ -323,7 +356,10 @@ class Signature:
             except Exception as error:  # noqa: BLE001 -- see encode
                 problem = one_line(error)
             if problem is not None:
-                raise BadArguments(f"Parameter {name!r} of task {self._name} can't be sent: {problem}.") from None
+                path, _ = next(find_unwritable(value), ((), None))
+                where = f" It is at {format_path(name, path, hides_keys=self._is_private)}." if path else ""
+                text = f"Parameter {name!r} of task {self._name} can't be sent: {problem}.{where}"
+                raise BadArguments(text) from None
 
 
 def _fitting(parameters: Sequence[inspect.Parameter]) -> range:
@@ -342,6 +378,8 @@ def _from_json(kind: type, value: Any) -> Any:
         return validate(msgspec.json.encode(value))
     if textual.is_textual(kind):
         return textual.parse(kind, value)
+    if is_numpy_scalar(kind):
+        return to_numpy(kind, value)
     raise no_json_form(kind, dir(kind))
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments
 from dibs.model.headers import PREFIX
 from dibs.model.limits import find_amqp_change
+from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.textual import is_textual
 
 #: Values of these types come back from JSON as they were, without an annotation.
@@ -71,8 +72,8 @@ def encode_plain(body: Any) -> tuple[bytes, str]:
             return encode(body), "application/json"
 
 
-def check_headers(headers: Mapping[str, Any]) -> None:
-    """Check that every broker can carry these headers.
+def check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the headers with Python's values for NumPy's, if every broker can carry them.
 
     Raises:
         BadArguments: a name is reserved or not a str, or a value has no JSON form or is an integer over 64 bits.
@@ -86,6 +87,21 @@ def check_headers(headers: Mapping[str, Any]) -> None:
             raise BadArguments(f"Header {name!r}: {error}") from None
         if any(isinstance(leaf, int) and not -(2**63) <= leaf < 2**64 for leaf in _leaves(value)):
             raise BadArguments(f"Header {name!r}: an integer of over 64 bits. Send it as text.")
+    return {from_numpy(name): _without_numpy(value) for name, value in headers.items()}
+
+
+def _without_numpy(root: Any) -> Any:
+    """Return a copy of the lists and dicts in a value. It needs no recursion, because the depth is checked later."""
+    top = [root]
+    pending: list[Any] = [top]
+    for parent in pending:
+        for key, value in parent.items() if isinstance(parent, dict) else enumerate(parent):
+            if isinstance(value, dict | list | tuple):
+                parent[key] = {from_numpy(k): v for k, v in value.items()} if isinstance(value, dict) else [*value]
+                pending.append(parent[key])
+            else:
+                parent[key] = from_numpy(value)
+    return top[0]
 
 
 def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
@@ -94,20 +110,20 @@ def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     Raises:
         BadArguments: a name is invalid, or a value would arrive changed.
     """
-    check_headers(headers)
+    headers = check_headers(headers)
     for name, header in headers.items():
         pending = [header]
         for value in pending:
             if isinstance(value, dict) and all(isinstance(key, str) for key in value):
                 pending += value.values()
-            elif isinstance(value, list | tuple):
+            elif isinstance(value, list):
                 pending += value
             elif not isinstance(value, str | int | float | None):
                 raise BadArguments(
                     f"Header {name!r}: this {type(value).__name__} is not a JSON value. Use str, int, float, bool, "
                     "None, lists, and dicts with str keys."
                 )
-    copied: dict[str, Any] = decode(encode(dict(headers)))
+    copied: dict[str, Any] = decode(encode(headers))
     if change := find_amqp_change(copied):
         raise BadArguments(change)
     return copied
@@ -117,6 +133,8 @@ def _to_json(value: Any) -> Any:
     """Convert a value that msgspec does not support into one that it does."""
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
         return _dump(value)
+    if (plain := from_numpy(value)) is not value:
+        return plain
     for kind, to_plain in _PLAIN:
         if isinstance(value, kind):
             return to_plain(value)
@@ -128,7 +146,10 @@ def _to_json(value: Any) -> Any:
 def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
     """Return the error for a type that cannot be sent. Takes names only: reading an attribute may run a query."""
     text = f"type {kind.__qualname__} has no JSON form"
-    if not _ORM_ATTRIBUTES.isdisjoint(attributes) or kind.__module__.startswith("sqlalchemy."):
+    if kind.__module__ == "numpy":
+        advice = "Convert it to a Python value" if is_numpy_scalar(kind) else "Convert it with .tolist()"
+        text = f"type numpy.{kind.__qualname__} has no JSON form. {advice}"
+    elif not _ORM_ATTRIBUTES.isdisjoint(attributes) or kind.__module__.startswith("sqlalchemy."):
         text += ". For a database object, pass its id and load the object in the task"
     return TypeError(text)
 
@@ -160,24 +181,6 @@ def one_line(error: Exception) -> str:
     return " ".join(str(error).split()).removesuffix(".") or type(error).__name__
 
 
-def find_non_json(pending: list[Any]) -> tuple[Any, Literal["value", "dict key"]] | None:
-    """Return a part of these encodable values that only an annotation can restore. Extends the list."""
-    for value in pending:
-        kind = type(value)
-        if kind in SCALARS:
-            continue
-        if kind is dict:
-            for key in value:
-                if type(key) is not str:
-                    return key, "dict key"
-            pending += value.values()
-        elif kind is list:
-            pending += value
-        elif kind is not msgspec.Raw and value is not msgspec.UNSET:
-            return value, "value"
-    return None
-
-
 def contains_nan(value: Any) -> bool:
     """Tell whether a value contains NaN or infinity; msgspec would write it as null."""
     return any(isinstance(leaf, float) and not math.isfinite(leaf) for leaf in _leaves(value))
@@ -196,13 +199,14 @@ def _leaves(value: Any) -> Iterator[Any]:
                 yield leaf
 
 
-#: Types that libraries such as NumPy and pendulum subclass, each with the conversion to its plain form.
+#: Types that libraries such as pendulum subclass, each with the conversion to its plain form.
 _PLAIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
     (int, int.__int__),
     (float, float.__float__),
     (dt.datetime, dt.datetime.isoformat),
     (dt.date, dt.date.isoformat),
+    (dt.time, dt.time.isoformat),
     (dt.timedelta, dt.timedelta.__pos__),
 )
 ENCODER = msgspec.json.Encoder(enc_hook=_to_json)
