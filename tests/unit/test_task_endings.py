@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import inspect
+import itertools
 import signal
 import sys
 from concurrent.futures import Future
@@ -100,8 +102,25 @@ def test_a_decorator_may_run_or_skip_the_body(decorate, body, use):
     assert run(decorate(use, body)) == (Done(b"1"), [])
 
 
+@dataclasses.dataclass
+class Report:
+    rows: object
+
+
 @pytest.mark.parametrize(
-    "make", [generator, async_generator, Future, Thread, lambda: map(str, "a"), lambda: [generator()]]
+    "make",
+    [
+        generator,
+        async_generator,
+        Future,
+        Thread,
+        lambda: map(str, "a"),
+        lambda: [generator()],
+        lambda: (letter for letter in "a"),
+        lambda: itertools.chain(filter(None, "a")),
+        lambda: Report(zip("a", "b", strict=True)),
+        lambda: [*range(500), object(), {"rows": frozenset([map(str, "a")])}],
+    ],
 )
 def test_unevaluated_work_is_done_with_a_warning(make, caplog):
     def work():
@@ -113,6 +132,29 @@ def test_unevaluated_work_is_done_with_a_warning(make, caplog):
     assert "WARNING task returned work that was never evaluated" in line
     assert "never evaluated" in caplog.text
     assert run(work, private=True)[1] == []
+
+
+@pytest.mark.parametrize(
+    ("result", "said"),
+    [
+        ({"secret": [object()]}, "type object has no JSON form. It is at result['secret'][0]."),
+        ({"secret": float("nan")}, "NaN or infinity"),
+        (["secret" * 200_000], "bytes of JSON; the limit is"),
+    ],
+    ids=["object", "nan", "large"],
+)
+def test_a_result_that_cannot_be_kept_is_logged(result, said, caplog):
+    run(lambda: result, private=True)
+    private = caplog.text
+    outcome, (line,) = run(lambda: result)
+
+    assert outcome.result is None
+    assert "WARNING result is not kept" in line
+    assert said in line
+    assert said in caplog.text
+    assert "secretsecret" not in caplog.text
+    assert "result is not kept" in private
+    assert "secret" not in private
 
 
 @pytest.mark.parametrize(("code", "kind"), [(0, Done), (None, Done), (1, Dead), ("", Dead), ("0", Dead)])

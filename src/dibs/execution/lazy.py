@@ -19,7 +19,7 @@ from typing import Any
 
 from dibs.model.codec import SCALARS
 
-#: Most decorators that are followed, and most items of a result that are inspected.
+#: Most decorators that are followed, and most generators of a run that are observed.
 _MOST = 100
 #: Results of these types cannot be a deferred call.
 _DATA = SCALARS | {dict, list}
@@ -64,18 +64,8 @@ class DecoratedBody:
         return any(each is layer for each in _deferred(result) for layer in self._layers)
 
 
-def find_unevaluated(result: Any) -> str | None:
-    """Return the type's name of work in a result that is still to be done, or None if there is none."""
-    values = [result]
-    for value in itertools.islice(values, _MOST):
-        if isinstance(value, dict | list | tuple | set):
-            values += itertools.islice(value.values() if isinstance(value, dict) else value, _MOST)
-        elif _is_unevaluated(value):
-            return type(value).__name__
-    return None
-
-
-def _is_unevaluated(value: Any) -> bool:
+def is_unevaluated(value: Any) -> bool:
+    """Tell whether a value is work that is still to be done."""
     from concurrent.futures import Future  # noqa: PLC0415 -- only a result without a JSON form gets here
 
     if isinstance(value, Future) or hasattr(type(value), "_asyncio_future_blocking"):

@@ -16,11 +16,12 @@ from dibs.errors import BadArguments, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import FORKS, exit_child, is_success
 from dibs.execution.hooks import Hooks
-from dibs.execution.lazy import DecoratedBody, find_unevaluated
+from dibs.execution.lazy import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
+from dibs.model.paths import find_unwritable, format_path
 from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
     LOG_LINES,
@@ -46,8 +47,9 @@ _SHOWN = 200
 #: Seconds that a drained job waits for another job, which another process may be running.
 _PATIENCE = 5.0
 #: For a private job. The detailed error could reveal the result.
-_OF_PRIVATE = "The result is not kept: it has no JSON form."
+_OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
+_NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
     "await a coroutine function, and iterate over a generator."
@@ -199,26 +201,35 @@ class Call(msgspec.Struct, frozen=True):
         try:
             data = codec.encode(result)
         except BadArguments as error:
-            if (kind := find_unevaluated(result)) is not None:
-                run = self._warn_unevaluated(kind, run)
-            return Done(None, _OF_PRIVATE if self.message.is_private else f"The result is not kept. {error}", run)
+            return self._done_without_json(result, error, run)
         if type(result) is Prepared:
-            run = self._warn_unevaluated("Prepared", run)
+            run = self._warn(_UNEVALUATED, "Prepared", run)
         if len(data) <= RESULT_BYTES:
             return Done(data, None, run)
-        note = f"The result is not kept: {len(data)} bytes of JSON; the limit is {RESULT_BYTES}."
+        reason = f"{len(data)} bytes of JSON; the limit is {RESULT_BYTES}."
+        note = f"The result is not kept: {reason}"
         if not self.message.is_private:
             note += f" It begins: {visible(data[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
-        return Done(None, note, run)
+        return Done(None, note, self._warn(_NOT_KEPT, reason, run))
 
-    def _warn_unevaluated(self, kind: str, run: Run) -> Run:
-        """Log the warning, and add it to the run's log whatever the logging configuration is."""
+    def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done:
+        parts, is_private = list(find_unwritable(result)), self.message.is_private
+        where = f" It is at {format_path('result', parts[0][0], hides_keys=False)}." if parts and parts[0][0] else ""
+        reason = _OF_PRIVATE if is_private else clip_error(f"{error}{where}")
+        if lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:
+            run = self._warn(_UNEVALUATED, lazy[0], run)
+        else:
+            run = self._warn(_NOT_KEPT, reason, run)
+        return Done(None, f"The result is not kept{':' if is_private else '.'} {reason}", run)
+
+    def _warn(self, sentence: str, detail: str, run: Run) -> Run:
+        """Log a warning, and add it to the run's log whatever the logging configuration is."""
         message = self.message
-        fields = tuple(map(one_line, (kind, message.id, message.task or "none")))
-        logging.getLogger("dibs.job").warning(_UNEVALUATED, *fields)
+        fields = tuple(map(one_line, (detail, message.id, message.task or "none")))
+        logging.getLogger("dibs.job").warning(sentence, *fields)
         if message.is_private:
             return run
-        record = logging.LogRecord("dibs.job", logging.WARNING, "", 0, _UNEVALUATED, fields, None)
+        record = logging.LogRecord("dibs.job", logging.WARNING, "", 0, sentence, fields, None)
         return msgspec.structs.replace(run, log=[*run.log, logging.Formatter(FORMAT).format(record)][-LOG_LINES:])
 
     def _raised(self, watch: Watch, error: BaseException, started: int) -> Outcome:
