@@ -19,7 +19,7 @@ from dibs.client.registry import Registry
 from dibs.client.schedules import Schedules
 from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
-from dibs.current import IMPORT_WARNING, CurrentJob
+from dibs.current import IMPORT_WARNING, RUNNING, CurrentJob, message_of
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, Send
 from dibs.functions.listener import Listener, make_listener
@@ -32,6 +32,7 @@ from dibs.model import codec, limits
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
 from dibs.model.keys import read_keys
+from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
@@ -106,6 +107,7 @@ class Dibs:
         self._queues = Queues()
         self._hooks = Hooks()
         self._gating = Gating()
+        self._header_warnings = HeaderWarnings()
         self._schedules: dict[str, Callable[[], Definition]] = {}
         self._origins = Origins()
         self._origins.record()
@@ -644,8 +646,12 @@ class Dibs:
         for integration in self._hooks.integrations.values():
             if integration.around_send is not None:
                 send = functools.partial(integration.around_send, send)
+        if (job := RUNNING.get(None)) is not None:
+            messages = [mark_follow_up(message, message_of(job)) for message in messages]
         if not (merged := send(messages)):
             return messages
+        if isinstance(merged, Merges):
+            self._header_warnings.log(merged.dropped)
         return [msgspec.structs.replace(each, id=merged.get(each.id, each.id)) for each in messages]
 
     def _runner(self) -> Runner:

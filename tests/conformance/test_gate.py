@@ -90,7 +90,7 @@ def test_the_earlier_time_the_higher_priority_and_the_later_expiry_win(shop):
     assert (got.priority, got.expires) == (8, None)
 
 
-def test_a_retry_is_never_refused_and_a_call_brings_it_forward(shop):
+def test_a_retry_is_never_refused_and_keeps_its_time_when_a_call_is_merged(shop):
     failing = shop.unique.enqueue(7)
     delivery = shop.start(failing)
     waiting = shop.unique.enqueue(7)
@@ -100,10 +100,11 @@ def test_a_retry_is_never_refused_and_a_call_brings_it_forward(shop):
     shop.start(waiting)
     shop.has("unique", running=1, delayed=1)
     shop.has_merged(shop.unique.enqueue(7), failing)
-
-    assert shop.starts_nothing()
     shop.end(waiting)
-    assert shop.start(failing).message.attempt == 2
+
+    shop.has("unique", delayed=1)
+    assert shop.starts_nothing()
+    assert shop.app.job(failing.id).info().due > now_ms() + HOUR * 900
 
 
 def test_a_batch_is_merged_like_single_calls(shop):

@@ -25,6 +25,7 @@ class Modelled:
     delivery: object = None
     #: The queues of all its calls, once one was merged.
     queues: tuple = ()
+    is_retry: bool = False
 
 
 class Model:
@@ -63,7 +64,7 @@ class Model:
             self.jobs.append(Modelled(call.id, task, queue, unique, limit, priority, "delayed" if delay else "ready"))
             return
         if job.status != "running":
-            job.priority, job.status = max(job.priority, priority), job.status if delay else "ready"
+            job.priority, job.status = max(job.priority, priority), job.status if delay or job.is_retry else "ready"
             job.queues += (job.queue, queue)
         self.shop.has_merged(call, job)
         self.merges += 1
@@ -93,6 +94,7 @@ class Model:
             outcome, job.status = self.random.choice(ends)
             self.consumers[job.queue].settle([(job.delivery, outcome)])
             if isinstance(outcome, RetryIn):
+                job.is_retry = True
                 self.jobs.sort(key=lambda other: other is job)
 
     def cancel(self):
@@ -103,7 +105,7 @@ class Model:
     def replay(self):
         if job := self.pick("dead"):
             self.shop.until(lambda: self.shop.app.control.replay(job.id, queue=job.queue) == 1)
-            job.status = "ready"
+            job.status, job.is_retry = "ready", False
             self.jobs.sort(key=lambda other: other is job)
 
     def purge(self):

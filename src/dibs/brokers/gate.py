@@ -6,6 +6,7 @@
   have the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
   The waiting job then also waits in the call's queue, and changes to it if a consumer of that queue takes it.
+  `dibs.model.merging` has the rules for the job's times, for follow-ups and for headers that differ.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
 """

@@ -37,6 +37,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     unique_label: _Label = ""
     #: `while_running="skip"`: a call that meets a running job is dropped.
     skips: bool = False
+    #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
+    follows: str = ""
     #: The limit's name; "" if the job is not limited.
     limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
     #: A digest of the limit's name and the values of `by`.
@@ -85,16 +87,6 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
 def with_keys(message: Message, keys: Keys) -> Message:
     """Return the message with these keys."""
     return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
-
-
-def bring_forward(waiting: Message, call: Message) -> Message:
-    """Merge a call into a waiting job: the earlier time, the higher priority and the later expiry win."""
-    return replace(
-        waiting,
-        due=None if waiting.due is None or call.due is None else min(waiting.due, call.due),
-        priority=max(waiting.priority, call.priority),
-        expires=None if waiting.expires is None or call.expires is None else max(waiting.expires, call.expires),
-    )
 
 
 def check_limit_name(name: object) -> str:

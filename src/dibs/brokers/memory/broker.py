@@ -19,6 +19,7 @@ from dibs.brokers.memory.schedules import MemorySchedules
 from dibs.brokers.memory.store import Store
 from dibs.errors import BadOption, JobExists, MessageTooLarge
 from dibs.model.facts import Facts
+from dibs.model.merging import Merges
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
@@ -77,13 +78,13 @@ class MemoryBroker:
         """Hand messages over, all or none. See `Broker.send`."""
         with self._store.open() as store:
             self._check(messages)
-            merged = {}
+            merged = Merges()
             for message in messages:
                 entry = Entry(message, next(store.numbers))
                 if (job_id := merge(store, entry)) is None:
                     store.add(entry)
                 else:
-                    merged[message.id] = job_id
+                    merged.add(message, job_id, store.entries[job_id].message.headers)
                     store.merges[message.id] = store.entries[job_id]
         self._store.wake()
         return merged or None

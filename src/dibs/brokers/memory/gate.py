@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
-from dibs.model.keys import bring_forward, with_keys
+from dibs.model.keys import with_keys
+from dibs.model.merging import bring_forward
 from dibs.model.message import now_ms
 
 
@@ -51,7 +52,7 @@ def merge(store: Store, call: Entry) -> str | None:
     """Merge a new call into a job of its key, and return that job's id. None if the call needs its own job."""
     if call.keys is None or not (unique := call.keys.unique):
         return None
-    now, alike = now_ms(), store.gated.find(unique)
+    now, alike = now_ms(), [entry for entry in store.gated.find(unique) if entry.message.id != call.keys.follows]
     if waiting := [entry for entry in alike if entry.status in {"ready", "delayed"} and not entry.is_expired(now)]:
         job = min(waiting, key=lambda entry: (max(entry.message.due or 0, now), entry.seq))
         job.keys = (job.keys or call.keys).with_queue(job.message.queue, call.message.queue)

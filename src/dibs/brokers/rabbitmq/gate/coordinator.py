@@ -30,6 +30,7 @@ from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.queues.stamp import address_to_gate
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError
+from dibs.model.merging import HeaderWarnings
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -51,6 +52,7 @@ class Coordinator:
         self._term: _Term | None = None
         self._announcing: asyncio.Task[None] | None = None
         self._has_connected = False
+        self._warnings = HeaderWarnings()
         self.link = Candidate(context.address, "gate-owner", self._serve)
 
     def wake(self) -> None:
@@ -76,7 +78,7 @@ class Coordinator:
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
         with contextlib.closing(Backlog()) as backlog:
-            self._term = _Term(self._context, connection, backlog)
+            self._term = _Term(self._context, connection, backlog, self._warnings)
             try:
                 await self._term.run()
             finally:
@@ -93,8 +95,11 @@ class _Term:
     #: The token of an order or an answer is its inbox. That of any other message is "".
     _publisher: Publisher[str]
 
-    def __init__(self, context: GateContext, connection: Connection, backlog: Backlog) -> None:
+    def __init__(
+        self, context: GateContext, connection: Connection, backlog: Backlog, warnings: HeaderWarnings
+    ) -> None:
         self._names = context.names
+        self._warnings = warnings
         self._connection = connection
         self._recorder = Recorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
@@ -158,6 +163,8 @@ class _Term:
 
     async def _carry_out(self, step: Step) -> None:
         names = self._names
+        with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the term
+            self._warnings.log(step.dropped_headers)
         if self._recorder is not None:
             await self._recorder.write(step.records)
         self._check()

@@ -37,7 +37,7 @@ class Holdings:
     def mark_over(self, token: str) -> bool:
         """Note that a run is over. Return whether the owner must know that before the outcome is stored."""
         hold = self.holds[token]
-        if hold.keys is None or not hold.keys.skips:
+        if hold.keys is None or not (hold.keys.skips or hold.keys.follows):  # a follow-up's task may skip
             return False
         self.holds[token] = msgspec.structs.replace(hold, is_over=True)
         return True

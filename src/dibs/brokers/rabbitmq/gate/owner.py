@@ -27,7 +27,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Merged
 from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
 from dibs.brokers.waitlist import Waitlist
 from dibs.errors import BrokerUnavailable
-from dibs.model.keys import bring_forward
+from dibs.model.merging import DroppedHeader, bring_forward, find_dropped
 from dibs.model.message import Message
 from dibs.outcome import Cancelled
 
@@ -59,6 +59,7 @@ class Step(msgspec.Struct):
     to_inboxes: list[tuple[str, Order | Answer]] = []
     to_reports: list[Marker | Gone] = []
     to_jobs: list[Marker] = []
+    dropped_headers: list[DroppedHeader] = []
     #: When to take the next step even if nothing arrives, in ms since 1970.
     next_at: int | None = None
 
@@ -99,6 +100,8 @@ class Owner:
         #: The ids to compare with the cancel requests, and the control stream's offset at the last full comparison.
         self._unchecked: set[str] = set()
         self._checked = 0
+        #: The headers of the targets of this step's merges, by token. A large job is loaded only once.
+        self._kept: dict[str, dict[str, Any]] = {}
 
     @property
     def reads_jobs(self) -> bool:
@@ -294,6 +297,7 @@ class Owner:
                 merges.setdefault(target.token, []).append(job.token)
                 if size >= STEP_BYTES:
                     break
+        self._kept.clear()
         for token, calls in merges.items():
             if (target := self._backlog.jobs.get(token)) is not None:
                 # With a new token, no run that began before these calls can end the job.
@@ -307,6 +311,8 @@ class Owner:
             return None
         while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
             waiting = self._backlog.jobs[ticket.token]
+            if waiting.message.id == call.keys.follows:  # its worker was lost, or gave it back
+                return None
             if not self._was_cancelled(waiting, before=call):
                 return waiting
             self._cancel(waiting, now)
@@ -319,6 +325,9 @@ class Owner:
     def _merge(self, call: GatedJob, target: GatedJob, now: int) -> bool:
         """End a call, and bring its target forward. Return False if the target runs, and so stays as it is."""
         message, is_waiting = self._backlog.load(call), target.token not in self.roster.holders
+        if target.token not in self._kept:
+            self._kept[target.token] = self._backlog.load(target).headers
+        self._step.dropped_headers += find_dropped(message, self._kept[target.token])
         if is_waiting:
             target.message = bring_forward(target.message, message)
             for queue in call.keys.waits_in(message.queue):

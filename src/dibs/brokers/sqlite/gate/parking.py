@@ -7,12 +7,14 @@ import json
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 import msgspec
 
 from dibs.ledger.schema import Database
 from dibs.ledger.tables import DUE, IS_PARKED, PARKED
 from dibs.model.keys import KEYS, Keys, read_keys
+from dibs.model.merging import Merges
 from dibs.model.message import Message, now_ms
 
 #: A job's header with the keys, for `decode_keys`.
@@ -40,20 +42,23 @@ SELECT seq, ?5, priority, nullif(?2, ''), due - {PARKED}, expires, iif(due - {PA
 FROM dibs_jobs WHERE seq = ?1
 """  # noqa: S608
 _UNINDEX = "DELETE FROM dibs_waiting WHERE place IN (SELECT value FROM json_each(?))"
-# If either expiry is NULL, for never, so is the maximum.
+# As `merging.bring_forward`. If either expiry is NULL, for never, so is the maximum.
 _BRING_FORWARD = f"""
-UPDATE dibs_jobs SET due = min(due, {PARKED} + ?), priority = max(priority, ?), expires = max(expires, ?)
+UPDATE dibs_jobs SET due = iif(attempt > 1 OR crashes, due, min(due, {PARKED} + ?)),
+    priority = max(priority, ?), expires = max(expires, ?)
 WHERE seq = ?
 """  # noqa: S608
 _SET_KEYS = f"""UPDATE dibs_jobs SET headers = json_set(headers, '$."{KEYS}"', json(?)) WHERE seq = ?"""  # noqa: S608
 # Served by dibs_waiting_unique.
 _WAITING = f"""
-SELECT +seq, +id, +queue, {HEADER}, (SELECT +queue FROM dibs_jobs WHERE id = ?3)
+SELECT +seq, +id, +queue, {HEADER}, CAST(headers AS BLOB), (SELECT +queue FROM dibs_jobs WHERE id = ?3)
 FROM dibs_waiting CROSS JOIN dibs_jobs ON seq = place
-WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1)
+WHERE unique_key = ?1 AND {IS_PARKED} AND instr(headers, ?1) AND ifnull(expires >= ?2, 1) AND id != ?4
 ORDER BY max(not_before, ?2), seq LIMIT 1
 """  # noqa: S608
-_RUNNING = f"SELECT +id, {HEADER} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
+_RUNNING = f"""
+SELECT {HEADER}, +id, CAST(headers AS BLOB) FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)
+"""  # noqa: S608
 # Served by dibs_waiting_line.
 _BLOCKED_QUEUES = """
 SELECT name FROM dibs_queues WHERE EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = name AND line > '')
@@ -74,7 +79,7 @@ def decode_keys(header: bytes | None) -> Keys | None:
         return None
 
 
-def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
+def admit(connection: Database, calls: Sequence[Message]) -> Merges:
     """Park or merge the gated jobs among new calls, whose rows were just inserted.
 
     A merged call's row is deleted. The result maps its id to that of the job that does the work.
@@ -82,30 +87,39 @@ def admit(connection: Database, calls: Sequence[Message]) -> dict[str, str]:
     gated = [(call, keys) for call in calls if call.headers and (keys := read_keys(call.headers))]
     park(connection, [call.id for call, keys in gated if not keys.unique])
     rows = connection.execute(_RUNNING).fetchall() if any(keys.skips for _, keys in gated) else []
-    running = {keys.unique: job_id for job_id, header in rows if (keys := decode_keys(header))}
-    merged = {}
+    running = {keys.unique: (job_id, headers) for header, job_id, headers in rows if (keys := decode_keys(header))}
+    merged = Merges()
     for call, keys in gated:
         if not keys.unique:
             continue
-        job_id = _bring_forward(connection, call, keys) or (running.get(keys.unique) if keys.skips else None)
-        if job_id is None:
+        job = _bring_forward(connection, call, keys) or (running.get(keys.unique) if keys.skips else None)
+        if job is None:
             park(connection, [call.id])
         else:
-            merged[call.id] = job_id
+            merged.add(call, job[0], _decode_headers(job[1]))
             connection.execute(_DROP_CALL, (call.id,))
     return merged
 
 
-def _bring_forward(connection: Database, call: Message, keys: Keys) -> str | None:
+def _decode_headers(data: bytes) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(data, type=dict[str, Any])
+    except (ValueError, RecursionError):
+        return {}
+
+
+def _bring_forward(connection: Database, call: Message, keys: Keys) -> tuple[str, bytes] | None:
+    """Merge a call into the waiting job of its key, and return that job's id and headers."""
     now = now_ms()
-    for seq, job_id, queue, header, called in connection.execute(_WAITING, (keys.unique, now, call.id)).fetchall():
+    rows = connection.execute(_WAITING, (keys.unique, now, call.id, keys.follows)).fetchall()
+    for seq, job_id, queue, header, headers, called in rows:
         prefix, before = called.removesuffix(call.queue), decode_keys(header) or keys
         own = queue.removeprefix(prefix)
         if (after := before.with_queue(own, call.queue)) is not before:
             connection.execute(_SET_KEYS, (msgspec.json.encode(after).decode(), seq))
         connection.execute(_BRING_FORWARD, (max(0, call.due or 0), call.priority, call.expires, seq))
         connection.executemany(_INDEX, [(seq, keys.unique, "", now, prefix + name) for name in after.waits_in(own)])
-        return str(job_id)
+        return str(job_id), headers
     return None
 
 

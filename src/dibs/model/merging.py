@@ -1,0 +1,85 @@
+"""What happens when a unique call meets a job of its key. The rules are the same on every broker."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from dibs.model.headers import PREFIX
+from dibs.model.keys import KEYS, read_keys, with_keys
+from dibs.model.message import Message
+from dibs.text import notices
+
+#: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.
+_INCIDENTAL = (
+    *(PREFIX, "django-priority", "django-run-after", "django-keywords"),
+    *("traceparent", "tracestate", "baggage", "sentry-trace", "b3", "x-b3-", "uber-trace-id", "uberctx-"),
+    *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
+)
+#: The most warnings of one process. A program may generate the names of its headers.
+_MAX_WARNINGS = 1000
+
+#: The name of a task, and that of a header whose value a merge has dropped.
+DroppedHeader = tuple[str, str]
+
+
+def bring_forward(waiting: Message, call: Message) -> Message:
+    """Merge a call into a waiting job: the earlier time, the higher priority and the later expiry win.
+
+    A retry keeps its time. Otherwise frequent calls would use up its attempts within one short outage.
+    """
+    due = None if waiting.due is None or call.due is None else min(waiting.due, call.due)
+    return replace(
+        waiting,
+        due=waiting.due if waiting.attempt > 1 or waiting.crashes else due,
+        priority=max(waiting.priority, call.priority),
+        expires=None if waiting.expires is None or call.expires is None else max(waiting.expires, call.expires),
+    )
+
+
+def mark_follow_up(call: Message, running: Message) -> Message:
+    """Keep a call that a running job makes with its own key from being merged into that job."""
+    if KEYS not in running.headers or (keys := read_keys(call.headers)) is None or not keys.unique:
+        return call
+    own = read_keys(running.headers)
+    is_own = own is not None and own.unique == keys.unique
+    return with_keys(call, replace(keys, skips=False, follows=running.id)) if is_own else call
+
+
+def find_dropped(call: Message, kept: Mapping[str, Any]) -> list[DroppedHeader]:
+    """Return the headers in which a merged call differs from its job, which has `kept`. A missing one is None."""
+    names = (name for name in {**kept, **call.headers} if not name.lower().startswith(_INCIDENTAL))
+    return [(call.task or "", name) for name in names if call.headers.get(name) != kept.get(name)]
+
+
+class Merges(dict[str, str]):
+    """The id of the job that does the work of each merged call, by the call's id."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dropped: list[DroppedHeader] = []
+
+    def add(self, call: Message, job_id: str, kept: Mapping[str, Any]) -> None:
+        """Note that a call was merged into the job with the headers `kept`."""
+        self[call.id] = job_id
+        self.dropped += find_dropped(call, kept)
+
+
+class HeaderWarnings:
+    """Logs one warning per task and header. It never sees the values, which may be secret."""
+
+    def __init__(self) -> None:
+        self._logged: set[DroppedHeader] = set()
+
+    def log(self, dropped: Iterable[DroppedHeader]) -> None:
+        """Warn of the headers that are new."""
+        for task, name in dropped:
+            if (task, name) not in self._logged and len(self._logged) < _MAX_WARNINGS:
+                self._logged.add((task, name))
+                notices.log(
+                    f"A call of the unique task {task} was merged into a job with another value of the header "
+                    f"{name!r}, and gets that job's result. If the header changes the result, as a tenant does, add "
+                    f"Header({name!r}) to unique=, or its value to using(key=...)."
+                )
