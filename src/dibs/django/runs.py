@@ -20,6 +20,7 @@ from django.utils import timezone
 from dibs import CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
 from dibs.django.application import DjangoApp
 from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip
+from dibs.django.privacy import protect_private_jobs
 from dibs.django.results import BadReturnValue, new_result, read_errors, task_error, update
 
 #: Each job has a context of its own, so nothing resets this.
@@ -29,6 +30,8 @@ CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=
 _UNJUDGED = (JobTimeout, asyncio.CancelledError, KeyboardInterrupt)
 #: The note on an import error that fails a job before any hook runs.
 IMPORT_NOTE = "The task did not start, because its module cannot be imported."
+
+protect_private_jobs()
 
 
 class TaskRun:
