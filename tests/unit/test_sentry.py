@@ -91,3 +91,14 @@ def test_the_events_of_private_jobs_have_no_values(app, events):
 
     assert [event["exception"]["values"][0]["type"] for event in events] == ["Job expired", "ValueError"]
     assert "hunter2" not in json.dumps(events)
+
+
+def test_the_death_of_an_on_dead_job_is_reported_but_not_that_of_a_report(app, events):
+    app.on_dead(name="alert")(lambda dead: pytest.fail("on_dead ran for its own death"))
+    for task in ("alert", "dibs.sentry.report"):
+        app.broker.send([job("default", id=task, task=task, expires=1, headers={"dibs-on-dead": True})])
+
+    outcomes = app.drain()
+
+    assert [event["tags"]["dibs.task"] for event in events] == ["alert"]
+    assert len(outcomes) == 3

@@ -64,8 +64,11 @@ class DeathHandler(msgspec.Struct, frozen=True):
 
 def with_follow_ups(dead: Dead, message: Message, handlers: Sequence[DeathHandler]) -> Dead:
     """Return the outcome with a job for each handler of this message's death."""
-    if not handlers or ON_DEAD in message.headers or any(each.template.task == message.task for each in handlers):
+    own = [handler for handler in handlers if handler.template.task == message.task]
+    if not handlers or any(handler.is_integration for handler in own):
         return dead
+    if own or ON_DEAD in message.headers:  # only an integration's job may follow, which ends the chain
+        handlers = [handler for handler in handlers if handler.is_integration]
     if dead.run is not None and error_class(dead.error):
         handlers = [handler for handler in handlers if not handler.is_integration]
     return replace(dead, follow_ups=tuple(_follow_up(dead, message, handler) for handler in handlers))
