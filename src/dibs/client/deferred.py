@@ -1,0 +1,181 @@
+"""A broker as code inside a framework's transaction sees it: writes wait for the commit, in their order.
+
+A write is checked at the call where that is possible, and returns the answer that it would have now. Reads see the
+waiting changes of schedules, but no other waiting write.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Protocol, TypeVar
+
+from dibs.brokers.contract import Broker, CancelAnswer, Merged, PurgeState
+from dibs.errors import BrokerBusy, UnknownQueue, UsageError
+from dibs.model.message import Message
+from dibs.model.selection import EVERY, Selection
+from dibs.schedules.changes import Change, Put, apply
+from dibs.schedules.records import Record
+
+T = TypeVar("T")
+
+
+class Transaction(Protocol):
+    """The open transaction of one thread. A rollback, also to a savepoint, makes it forget its part."""
+
+    def defer(
+        self, write: Callable[[], object], name: str, *, ids: Collection[str] = (), changes: Sequence[Change] = ()
+    ) -> None:
+        """Call `write` after the commit. It enqueues the jobs `ids` or applies `changes`; `name` is for the log."""
+        ...
+
+    def join(self, ids: Collection[str]) -> object | None:
+        """Return the connection on which to store these jobs, or None if they must wait for the commit."""
+        ...
+
+    def has_job(self, job_id: str, /) -> bool:
+        """Tell whether this transaction enqueues the job."""
+        ...
+
+    def changes(self) -> Iterable[Change]:
+        """Return the waiting changes of schedules, oldest first."""
+        ...
+
+
+class Transactions(Protocol):
+    """The transactions of a framework."""
+
+    def current(self) -> Transaction | None:
+        """Return the calling thread's open transaction."""
+        ...
+
+    def in_thread(self, call: Callable[[], T], /) -> Awaitable[T]:
+        """Make a blocking call on the thread that has the calling coroutine's transaction."""
+        ...
+
+
+class DeferredBroker:
+    """See `Broker`. The members that do not write are those of the real broker.
+
+    Args:
+        broker: the real broker.
+        declared: returns it with the app's queues declared.
+    """
+
+    def __init__(self, broker: Broker, declared: Callable[[], Broker], transaction: Transaction) -> None:
+        self._broker = broker
+        self._declared = declared
+        self._transaction = transaction
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reader(), name)
+
+    def send(self, messages: Sequence[Message]) -> Merged:
+        """Store messages in the transaction, or after its commit."""
+        ids = [message.id for message in messages]
+        if (connection := self._transaction.join(ids)) is not None:
+            return self._broker.send_in(connection, messages)
+        self._transaction.defer(lambda: self._declared().send(messages), f"send {' '.join(ids)}", ids=ids)
+        return None
+
+    def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
+        """Cancel jobs after the commit. A waiting job may start before that, so the answer is never "cancelled"."""
+        answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "requested")
+        stored = [job_id for job_id in answers if not self._transaction.has_job(job_id)]
+        with suppress(BrokerBusy):
+            for job_id in stored if self._broker.capabilities.is_ledger_exact else ():
+                if (job := self._reader().ledger.job(job_id)) is None:
+                    answers[job_id] = "unknown"
+                elif job.status in {"done", "dead", "cancelled"}:
+                    answers[job_id] = "over"
+        if known := [job_id for job_id, answer in answers.items() if answer != "unknown"]:
+            self._transaction.defer(lambda: self._declared().cancel(known), f"cancel {' '.join(known)}")
+        return answers
+
+    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+        """Requeue dead letters after the commit, and return the number that match now."""
+        count = sum(1 for _ in self._reader().dead_causes(queue, selection))
+        self._transaction.defer(lambda: self._declared().replay(queue, selection), f"replay {queue}")
+        return count
+
+    def drop(self, queue: str, selection: Selection) -> int:
+        """Delete dead letters after the commit, and return the number that match now."""
+        count = sum(1 for _ in self._reader().dead_causes(queue, selection))
+        self._transaction.defer(lambda: self._declared().drop(queue, selection), f"drop {queue}")
+        return count
+
+    def purge(self, queue: str, *, state: PurgeState) -> int:
+        """Delete jobs after the commit, and return the number that are in this state now."""
+        info = next((info for info in self._reader().queues([queue]) if info.name == queue), None)
+        if info is None:
+            raise UnknownQueue(f"There is no queue {queue!r} in {self._broker.location}.")
+        if (count := info.ready if state == "ready" else info.delayed) is None:
+            return self._broker.purge(queue, state=state)  # a broker refuses to purge what it cannot count
+        self._transaction.defer(lambda: self._declared().purge(queue, state=state), f"purge {queue}")
+        return count
+
+    def pause(self, queue: str) -> None:
+        """Pause a queue after the commit."""
+        self._transaction.defer(lambda: self._declared().pause(queue), f"pause {queue}")
+
+    def resume(self, queue: str) -> None:
+        """Resume a queue after the commit."""
+        self._transaction.defer(lambda: self._declared().resume(queue), f"resume {queue}")
+
+    @property
+    def gate(self) -> _Gate:
+        """The unique and limited jobs."""
+        return _Gate(self._reader, self._transaction)
+
+    @property
+    def schedules(self) -> _Schedules:
+        """The stored schedules with the waiting changes."""
+        return _Schedules(self._reader, self._transaction)
+
+    def _reader(self) -> Broker:
+        with suppress(BrokerBusy):  # declaring a new queue needs the lock that the transaction may hold
+            return self._declared()
+        return self._broker
+
+
+class _Gate:
+    def __init__(self, broker: Callable[[], Broker], transaction: Transaction) -> None:
+        self._broker = broker
+        self._transaction = transaction
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._broker().gate, name)
+
+    def override(self, name: str, running: int | None) -> None:
+        self._transaction.defer(lambda: self._broker().gate.override(name, running), f"limit {name}")
+
+
+class _Schedules:
+    def __init__(self, broker: Callable[[], Broker], transaction: Transaction) -> None:
+        self._broker = broker
+        self._transaction = transaction
+
+    def read(self, name: str | None = None) -> list[Record]:
+        return list(self._table(name).values())
+
+    def change(self, changes: Sequence[Change]) -> None:
+        names = {change.name for change in changes}
+        if not all(isinstance(change, Put) for change in changes):  # `put` must stay cheap in a loop
+            with suppress(BrokerBusy):  # the file cannot be opened before the commit
+                table = {name: record for each in names for name, record in self._table(each).items()}
+                for change in changes:
+                    apply(table, change)
+        write = functools.partial(self._store, changes)
+        self._transaction.defer(write, f"schedule {' '.join(sorted(names))}", changes=changes)
+
+    def _store(self, changes: Sequence[Change]) -> None:
+        self._broker().schedules.change(changes)
+
+    def _table(self, name: str | None) -> dict[str, Record]:
+        table = {record.name: record for record in self._broker().schedules.read(name)}
+        for change in self._transaction.changes():
+            if name in {None, change.name}:
+                with suppress(UsageError):  # the commit reports it
+                    apply(table, change)
+        return table
