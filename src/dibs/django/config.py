@@ -32,6 +32,8 @@ class Config:
     """The checked settings of one backend."""
 
     url: str = dataclasses.field(default=MEMORY, repr=False)
+    #: The name of the setting or variable that chooses the broker.
+    url_setting: str = "DIBS_URL"
     #: The keyword arguments of `Dibs`.
     arguments: dict[str, Any] = dataclasses.field(default_factory=dict)
     #: Empty allows every queue.
@@ -76,7 +78,18 @@ def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Con
     trial = Dibs(url, **arguments)  # checks the values, and connects to nothing
     for queue in queues:
         trial.queue(queue)
-    return Config(url=url, arguments=arguments, queues=queues, database=database, is_shared=is_shared)
+    setting = _url_setting(alias, options)
+    return Config(
+        url=url, url_setting=setting, arguments=arguments, queues=queues, database=database, is_shared=is_shared
+    )
+
+
+def _url_setting(alias: str, options: Mapping[str, Any]) -> str:
+    if database := options.get("database"):
+        return f"DATABASES[{database!r}]['NAME']"
+    if not options.get("url", "").strip() and os.environ.get("DIBS_URL", "").strip():
+        return "DIBS_URL"
+    return f"TASKS[{alias!r}]['OPTIONS']['url']"
 
 
 def _read_queues(queues: object) -> frozenset[str]:

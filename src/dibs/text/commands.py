@@ -2,14 +2,23 @@
 
     command("dead list", queue, after=job_id, app=options.app, url=options.url)
 
-The result is one line without control characters. It must end the line that shows it.
+The result is one line without control characters. It must end the line that shows it. In a Django project, the
+commands are those of `manage.py dibs`.
 """
 
 from __future__ import annotations
 
 import os
+import sys
+from collections.abc import Mapping
+from typing import Any
 
+from dibs.model import codec
 from dibs.model.url import mask
+
+_DJANGO_APP = "dibs.django.worker:"
+#: From `manage.py dibs`, as JSON: its `program`, the `options` that select the project, and the URL's `setting`.
+_MANAGE_VARIABLE = "_DIBS_MANAGE"
 
 
 def command(name: str, /, *arguments: object, **options: object) -> str:
@@ -18,6 +27,10 @@ def command(name: str, /, *arguments: object, **options: object) -> str:
     An option that is None or False is left out, True is a flag, and a list repeats the option. `q` becomes `-q`
     and `dry_run` becomes `--dry-run`. The password in `url` is masked.
     """
+    program, words = ["dibs"], [str(argument) for argument in arguments]
+    if (django := _django(words[0] if name == "worker" and words else options.get("app"))) is not None:
+        program, words = [*django["program"], "dibs"], words[name == "worker" :]
+        options = {**options, "app": None, **django["options"]}
     named: list[str] = []
     for option, given in options.items():
         flag = f"-{option}" if len(option) == 1 else f"--{option.replace('_', '-')}"
@@ -27,10 +40,35 @@ def command(name: str, /, *arguments: object, **options: object) -> str:
             elif value is not None and value is not False:
                 text = mask(str(value)) if option == "url" else str(value)
                 named += [f"{flag}={text}"] if text.startswith("-") else [flag, text]
-    words = [str(argument) for argument in arguments]
     if any(word.startswith("-") for word in words):
-        return shell("dibs", *name.split(), *named, "--", *words)
-    return shell("dibs", *name.split(), *words, *named)
+        return shell(*program, *name.split(), *named, "--", *words)
+    return shell(*program, *name.split(), *words, *named)
+
+
+def url_setting() -> str:
+    """Return the name of the variable or setting in which the user names the broker."""
+    django = _django(None)
+    return "DIBS_URL" if django is None else str(django["setting"])
+
+
+def _django(app: object) -> Mapping[str, Any] | None:
+    """Describe the Django project that `app` belongs to. Without an app, that is the project of this process."""
+    alias = "default"
+    if app:
+        if not str(app).startswith(_DJANGO_APP):
+            return None
+        from urllib.parse import unquote  # noqa: PLC0415 -- keeps `import dibs` light
+
+        alias = unquote(str(app).removeprefix(_DJANGO_APP).partition("@")[0])
+    if (given := os.environ.get(_MANAGE_VARIABLE)) and (not app or app == os.environ.get("DIBS_APP")):
+        return dict(codec.decode(given.encode()))
+    if not app and "dibs.django.apps" not in sys.modules:
+        return None
+    return {
+        "program": ["python", "manage.py"],
+        "options": {"backend": None if alias == "default" else alias},
+        "setting": "the 'url' option of TASKS",
+    }
 
 
 def shell(*words: str) -> str:

@@ -25,6 +25,8 @@ from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
 
 _DIBS = (sys.executable, "-P", "-m", "dibs")
+#: Read by `dibs.text.commands`.
+_MANAGE_VARIABLE = "_DIBS_MANAGE"
 _WITH_VALUE = "--backend|--settings|--pythonpath|--verbosity"
 _ONE_WORD = f"({_WITH_VALUE})=.*|-v[0-3]|--traceback|--no-color|--force-color|--skip-checks"
 
@@ -76,6 +78,7 @@ class Command(BaseCommand):
             _qualify_task(words, app)
         launch = {"path": [str(Path(entry).absolute()) for entry in sys.path], "queues": worker.queue}
         environment = os.environ | {"DIBS_APP": app.import_path, LAUNCH_VARIABLE: json.dumps(launch)}
+        environment[_MANAGE_VARIABLE] = json.dumps(self._describe(app, options))
         if options["no_color"]:
             environment["NO_COLOR"] = "1"
         directory = project_directory() if worker.reload else None  # --reload watches the working directory
@@ -93,6 +96,17 @@ class Command(BaseCommand):
         self.stderr.write(ran.stderr or "", ending="")
         if ran.returncode:
             raise CommandError(f"dibs {words[0]} exited with code {ran.returncode}.", returncode=ran.returncode)
+
+    def _describe(self, app: DjangoApp, options: dict[str, Any]) -> dict[str, Any]:
+        """Return how dibs must word its advice, so that a suggested command works where this one was typed."""
+        started = sys.argv[0] if self._is_from_shell else "manage.py"
+        if started.endswith("__main__.py"):
+            program = ["python", "-m", "django"]
+        else:
+            program = ["python", started] if started.endswith(".py") else [Path(started).name]
+        chosen = {name: options.get(name) for name in ("settings", "pythonpath")}
+        chosen["backend"] = None if app.alias == "default" else app.alias
+        return {"program": program, "options": chosen, "setting": app.config.url_setting}
 
 
 def _split(words: Sequence[str]) -> tuple[list[str], list[str]]:
