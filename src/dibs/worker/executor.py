@@ -70,6 +70,8 @@ class Executor:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
+        for warning in app._hooks.check_integrations():  # noqa: SLF001
+            self.line.warn(warning)
         self.line.send(
             Ready(
                 url=absolute_url(app),

@@ -8,16 +8,19 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from typing import Any, TypeVar
 
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
-from dibs.outcome import Cancelled, Done, JobTimeout, Outcome
+from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
 from dibs.worker.executor import Executor, end_with
 from dibs.worker.frames import Finished, Overdue, Start
 from dibs.worker.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.options import TIMEOUT_PATIENCE
 from dibs.worker.watch import ExecutorWatch, Interrupter
+
+_T = TypeVar("_T")
 
 _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
 
@@ -78,7 +81,7 @@ class _Loop:
         self._line = executor.line
         self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
         self._native_threads = 0
-        self._native_calls: SimpleQueue[tuple[Callable[[], Outcome], asyncio.Future[Outcome]]] = SimpleQueue()
+        self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
         self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
         self._running: set[asyncio.Task[None]] = set()
         self._coroutines: dict[int, _CoroutineWatch] = {}
@@ -129,6 +132,9 @@ class _Loop:
             outcome = begun
         elif begun.is_async:
             outcome = await self._await(start.number, begun)
+            if begun.hooks is not None and isinstance(outcome, Dead):
+                for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
+                    await self._on_thread(flush)
         else:
             context = copy_context()  # has what the start hooks set, which a thread knows nothing of
             outcome = await self._on_thread(
@@ -138,11 +144,11 @@ class _Loop:
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.send(Finished(start.number, outcome))
 
-    def _on_thread(self, call: Callable[[], Outcome]) -> asyncio.Future[Outcome]:
+    def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         if self._executor.gevent is not None or find_gevent() is None:
             return self._loop.run_in_executor(self._threads, call)
         # gevent has patched late or in part. The pool would mix native and cooperative waits, and hang.
-        outcome: asyncio.Future[Outcome] = self._loop.create_future()
+        outcome: asyncio.Future[_T] = self._loop.create_future()
         if self._native_threads < len(self._running):
             start_new_thread(self._serve_native_calls, ())
             self._native_threads += 1

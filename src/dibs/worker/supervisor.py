@@ -12,7 +12,7 @@ import selectors
 import socket
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -59,12 +59,14 @@ class Supervisor:
         options: WorkerOptions,
         *,
         has_changed: Callable[[], bool] | None = None,
+        on_import: Callable[[Ready], None] | None = None,
         on_ready: Callable[[Ready], None] | None = None,
     ) -> None:
         self._options = options
         #: Asked twice a second: whether the worker is to end so that it can start anew (`--reload`).
         self._has_changed = has_changed
-        #: Called once, before the first job. A `DibsError` from it fails the start.
+        #: Each is called once, before and after connecting. A `DibsError` from it fails the start.
+        self._report_import = on_import
         self._report_ready = on_ready
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
@@ -91,6 +93,7 @@ class Supervisor:
         #: Who asks it is told through this; None: nobody may.
         self._health: Health | None = None
         self._serving: AbstractContextManager[None] = nullcontext()
+        self._listening = ExitStack()
         if options.metrics:
             from dibs.worker import health, probes  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
 
@@ -107,7 +110,8 @@ class Supervisor:
             BrokerError: the broker can't be used.
             BadOption: nothing can listen where metrics are to be served.
         """
-        with self._signals as signals, self._serving:
+        with self._signals as signals, self._listening:
+            self._listening.enter_context(self._serving)
             self._selector.register(signals, selectors.EVENT_READ, None)
             try:
                 self._replace()
@@ -117,6 +121,10 @@ class Supervisor:
                 self._clean_up()
         if self._failure is not None:
             raise self._failure
+
+    def stop_listening(self) -> None:
+        """Free the address of the metrics for a successor. Any thread may call this."""
+        self._listening.close()
 
     @property
     def is_to_restart(self) -> bool:
@@ -264,6 +272,8 @@ class Supervisor:
 
     def _connect(self, ready: Ready) -> None:
         options = self._options
+        if self._report_import is not None:
+            self._report_import(ready)
         with self._signals.interrupting():
             self._client.connect(ready, options)
         if parse(ready.url).is_file:  # later executors must use the same file
