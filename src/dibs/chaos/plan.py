@@ -109,8 +109,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     limits: Literal["enforced", "unenforced"] | None = None
 
     def __post_init__(self) -> None:
-        if self.jobs < 1:
-            raise BadOption(f"--jobs {self.jobs}: must be at least 1.")
+        if not 1 <= self.jobs <= 10_000_000:
+            raise BadOption(f"--jobs {self.jobs}: must be at least 1 and at most 10,000,000.")
         if not 5 <= self.seconds <= 86400:
             raise BadOption(f"--seconds {self.seconds:g}: must be from 5 to 86400.")
 

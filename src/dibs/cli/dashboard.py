@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 #: Where it listens, unless told otherwise: for this machine alone.
 _BIND = "127.0.0.1:5555"
-#: A file with a longer line is not the file that was meant.
+#: A longer file is not the file that was meant.
 _LONGEST_SECRET = 1_000_000
 
 _DESCRIPTION = """\
@@ -130,10 +130,16 @@ def _read_secret(path: Path | None, variable: str) -> str | None:
 
 
 def _read_file(path: Path) -> str:
+    found: list[str] = []
+    size = 0
     try:
         with path.open("rb") as file:
-            return "\n".join(line for lines in read_lines(file.fileno(), longest=_LONGEST_SECRET) for line in lines)
+            for lines in read_lines(file.fileno(), longest=_LONGEST_SECRET):
+                found += lines
+                if (size := size + sum(map(len, lines)) + len(lines)) > _LONGEST_SECRET + 1:
+                    raise BadOption(f"{path} has over {_LONGEST_SECRET} characters. It must contain only the secret.")
     except OSError as error:
         raise BadOption(f"{path} can't be read: {error.strerror}.") from None
     except BadArguments as error:
         raise BadOption(f"{path} can't be read: {error}") from None
+    return "\n".join(found)

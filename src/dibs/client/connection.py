@@ -131,6 +131,7 @@ class LazyBroker:
 
     def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
         """Switch to another broker or change its settings. See `Dibs.use`."""
+        patience = check_seconds("patience", patience, 0, float("inf"), "0 seconds or more")
         with self._lock:
             self.close()
             self._broker = self._used_address = None

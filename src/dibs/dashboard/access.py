@@ -19,6 +19,15 @@ from dibs.text.escaping import trimmed
 #: Seconds for which a login is good.
 SESSION = 12 * 3600
 _LEAST_TOKEN, _LEAST_PASSWORD = 16, 8
+#: Of a token, a user or a password, in characters.
+_LONGEST_SECRET = 1_000_000
+
+
+def _check_text(name: str, text: object) -> None:
+    if not isinstance(text, str | None):
+        raise BadOption(f"The {name} must be a str, not {type(text).__name__}.")
+    if text is not None and len(text) > _LONGEST_SECRET:
+        raise BadOption(f"The {name} has {len(text)} characters; the limit is {_LONGEST_SECRET}.")
 
 
 class Access:
@@ -30,10 +39,12 @@ class Access:
         password: theirs.
 
     Raises:
-        BadOption: a secret is too short, or a user has no password.
+        BadOption: a secret is too short or too long, or a user has no password.
     """
 
     def __init__(self, *, token: str | None = None, user: str | None = None, password: str | None = None) -> None:
+        for name, text in (("token", token), ("user", user), ("password", password)):
+            _check_text(name, text)
         if token is not None and user is not None:
             raise BadOption("Give either a token, or a user and a password.")
         if (user is None) != (password is None):

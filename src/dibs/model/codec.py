@@ -12,14 +12,16 @@ from typing import Any
 
 import msgspec
 
-from dibs.errors import BadArguments
+from dibs.errors import BadArguments, MessageTooLarge
 from dibs.model.headers import PREFIX
-from dibs.model.limits import find_amqp_change
+from dibs.model.limits import HEADER_BYTES, find_amqp_change
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.textual import is_textual
 
 #: Values of these types come back from JSON as they were, without an annotation.
 SCALARS = frozenset((str, int, float, bool, type(None)))
+#: Headers with so much JSON cannot fit in any encoding. They are refused before their exact size is counted.
+_HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
 #: Attributes of the rows and query sets of SQLAlchemy, Django, peewee and similar libraries.
 _ORM_ATTRIBUTES = frozenset(("id", "pk", "_meta", "_sa_instance_state", "_sa_class_manager", "values_list"))
 
@@ -77,14 +79,23 @@ def check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 
     Raises:
         BadArguments: a name is reserved or not a str, or a value has no JSON form or is an integer over 64 bits.
+        MessageTooLarge: the headers are far over their limit.
     """
+    if not isinstance(headers, Mapping):
+        raise BadArguments(f"The headers must be a dict such as {{'tenant': '7'}}, not {type(headers).__name__}.")
+    size = 0
     for name, value in headers.items():
         if not isinstance(name, str) or not name or name.startswith(PREFIX):
             raise BadArguments(f"Header {name!r}: the name must be a non-empty str that does not begin with 'dibs-'.")
         try:
-            encode(value)
+            size += len(name) + len(encode(value))
         except BadArguments as error:
             raise BadArguments(f"Header {name!r}: {error}") from None
+        if size > _HOPELESS_HEADER_BYTES:
+            raise MessageTooLarge(
+                f"The headers have over {_HOPELESS_HEADER_BYTES} bytes; at most {HEADER_BYTES} fit. Put large values "
+                "into the body."
+            )
         if any(isinstance(leaf, int) and not -(2**63) <= leaf < 2**64 for leaf in _leaves(value)):
             raise BadArguments(f"Header {name!r}: an integer of over 64 bits. Send it as text.")
     return {from_numpy(name): _without_numpy(value) for name, value in headers.items()}

@@ -1,23 +1,37 @@
-"""The limits on headers, which are the same on every broker. `docs/reference/limits.md` lists all limits.
+"""The limits on headers and batches, which are the same on every broker. `docs/reference/limits.md` lists all limits.
 
 Sizes are counted as AMQP counts them, so that an accepted message can move to any broker. Reading never checks.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sized
+from itertools import islice
+from typing import Any, TypeVar
 
-from dibs.errors import MessageTooLarge
+from dibs.errors import BadOption, MessageTooLarge
 from dibs.model.headers import TAGS
 from dibs.model.message import Message
 
+T = TypeVar("T")
+
+#: The calls or ids that one method takes. It ends an endless iterator.
+BATCH_ITEMS = 10_000_000
 #: The sender's headers and properties together: half an AMQP frame, which leaves room for dibs' own headers.
 HEADER_BYTES = 64 * 1024
 #: Levels of lists and dicts in the value of a header.
 HEADER_DEPTH = 64
 #: A name in an AMQP table has one byte for its length.
 _NAME_BYTES = 255
+
+
+def check_batch(items: Iterable[T], what: str) -> list[T]:
+    """Return the items as a list, or raise `BadOption` if there are too many."""
+    if not (isinstance(items, Sized) and len(items) > BATCH_ITEMS):
+        taken = list(islice(items, BATCH_ITEMS + 1))
+        if len(taken) <= BATCH_ITEMS:
+            return taken
+    raise BadOption(f"There are more than {BATCH_ITEMS:,} {what}. Pass them in smaller batches.")
 
 
 def check_headers(message: Message) -> None:

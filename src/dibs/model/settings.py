@@ -21,6 +21,8 @@ HEARTBEAT = 15
 _UNITS = {"d": "D", "h": "h", "m": "m", "s": "s"}
 #: The smallest size limit of the ledger.
 _LEAST_BYTES = 1_000_000
+#: An AMQP short string.
+_VHOST_BYTES = 255
 
 
 class Keeping(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,11 +57,15 @@ def keeping(address: Address) -> Keeping | None:
     if age is not None:
         found = re.fullmatch(r"([1-9][0-9]{0,5})([dhms])", age)
         if found is None:
-            raise BadURL(f"{address.masked}: ledger_age={age} is invalid. Write 7d, 12h, 30m or 90s.")
+            raise BadURL(
+                f"{address.masked}: ledger_age={age} is invalid. Write 7d, 12h, 30m or 90s, with up to 6 digits."
+            )
         kept = msgspec.structs.replace(kept, age=found[1] + _UNITS[found[2]])
     if size is not None:
         if not (re.fullmatch(r"[0-9]{1,18}", size) and int(size) >= _LEAST_BYTES):
-            raise BadURL(f"{address.masked}: ledger_bytes={size} is not a number of bytes from {_LEAST_BYTES} up.")
+            raise BadURL(
+                f"{address.masked}: ledger_bytes={size} is not a number of bytes from {_LEAST_BYTES} up to 18 digits."
+            )
         kept = msgspec.structs.replace(kept, size_bytes=int(size))
     return kept
 
@@ -68,6 +74,8 @@ def _check_rabbitmq(address: Address) -> None:
     if address.scheme == "amqp" and (for_tls := address.options.keys() & (_OPTIONS["amqps"] - _RABBITMQ)):
         raise BadURL(f"{address.masked}: unknown option {min(for_tls)!r} without TLS. Write amqps:// to use it.")
     check_options(address, _OPTIONS[address.scheme])
+    if (size := len((address.path or "").encode())) > _VHOST_BYTES:
+        raise BadURL(f"The virtual host in the broker URL has {size} bytes; the limit is {_VHOST_BYTES}.")
     heartbeat = address.options.get("heartbeat", str(HEARTBEAT))
     if not (re.fullmatch(r"\d{1,9}", heartbeat) and 1 <= int(heartbeat) <= 3600):
         raise BadURL(f"{address.masked}: heartbeat={heartbeat} is not a number of seconds from 1 to 3600.")

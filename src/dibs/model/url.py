@@ -12,6 +12,9 @@ from dibs.text.escaping import trimmed
 
 _FORMS = "sqlite:///file.db, sqlite:////absolute/file.db, amqp://user:password@host/vhost, amqps://… or memory://"
 
+#: In characters. It also bounds the number of hosts, and each part and option.
+_LONGEST_URL = 65_536
+
 #: RabbitMQ's default ports.
 PORTS = {"amqp": 5672, "amqps": 5671}
 
@@ -74,6 +77,8 @@ def parse(url: str) -> Address:
     """
     if not isinstance(url, str):
         raise BadURL(f"A broker URL must be a str, not {type(url).__name__}. Use {_FORMS}.")
+    if len(url) > _LONGEST_URL:
+        raise BadURL(f"The broker URL has {len(url)} characters; the limit is {_LONGEST_URL}.")
     scheme, separator, rest = _clean(url).partition("://")
     scheme = scheme.lower()
     if not separator:
