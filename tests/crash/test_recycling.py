@@ -1,4 +1,4 @@
-"""`--max-memory` and `--max-jobs`: an executor is replaced between jobs, the new one first."""
+"""`--max-memory` and `--max-jobs`: an executor is replaced between jobs."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from dibs.worker.broker_client import BrokerClient
 from dibs.worker.cancelling import Canceller, final
 from dibs.worker.child import Child, Death
 from dibs.worker.frames import TimerStarted
-from dibs.worker.options import TIMEOUT_PATIENCE, WorkerOptions
+from dibs.worker.options import TIMEOUT_PATIENCE
 from dibs.worker.slots import Slots
 from dibs.worker.watchdog import Watchdog
 
@@ -155,7 +155,7 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
     child = FakeChild(2, "stubborn", "innocent")
     child.cancelled[0] = TIMEOUT_PATIENCE
-    watchdog = Watchdog(WorkerOptions(app="tasks:app"))
+    watchdog = Watchdog()
 
     assert not watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE - 0.01)
     assert watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE)
@@ -169,7 +169,7 @@ def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
     child = FakeChild(1, "stubborn")
     child.cancelled[0] = 100.0
     child.limited[0] = 0.0, TimerStarted(0, 0.1, 1.0, "failed")
-    watchdog = Watchdog(WorkerOptions(app="tasks:app"))
+    watchdog = Watchdog()
 
     assert watchdog.condemn(cast("Child", child), 1.0)
 

@@ -49,7 +49,7 @@ class Child:
     Sending never blocks: frames that the socket does not accept wait in an outbox.
     """
 
-    def __init__(self, setup: Setup) -> None:
+    def __init__(self, setup: Setup, max_jobs: int | None = None) -> None:
         self._socket, theirs = socket.socketpair()
         self._socket.setblocking(False)
         self._permits, self._permit_writer = os.pipe()
@@ -106,6 +106,7 @@ class Child:
         self.worn_by = ""
         #: How many jobs ended in it.
         self.finished = 0
+        self._max_jobs = max_jobs
         self._unseen = 0
         #: Its runs that have a time limit, each with the time at which it must have ended or been told of.
         self.limited: dict[int, tuple[float, TimerStarted]] = {}
@@ -129,6 +130,8 @@ class Child:
     def room(self) -> int:
         """How many more jobs it may have."""
         most = self.window.size if self._body_bytes < _AHEAD_BYTES else self._slots
+        if self._max_jobs is not None:
+            most = min(most, self._max_jobs - self.finished)
         return max(0, most - len(self.running))
 
     def mark_ready(self) -> None:
@@ -148,6 +151,19 @@ class Child:
         if not self.worn_by and not self.is_retired:
             self.worn_by = cause
             log.info("executor will be replaced pid=%d cause=%s", self.pid, cause)
+
+    def retire_at_limit(self, cause: str) -> None:
+        """Ask for a replacement, and accept no more jobs."""
+        self.wear_out(cause)
+        self.retire()
+
+    def _check_job_limit(self, max_jobs: int) -> None:
+        """Retire when `--max-jobs` leaves a slot empty.
+
+        Not before a job has ended: with fewer jobs than slots, each successor would be replaced at once.
+        """
+        if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self._slots:
+            self.retire_at_limit(f"{max_jobs} jobs")
 
     def retire(self) -> None:
         """Accept no more jobs."""
@@ -192,6 +208,8 @@ class Child:
         self._body_bytes += len(delivery.message.body)
         append(self._outbox, Start(number, self._epoch, delivery.message))
         self._unpermitted += 1
+        if self._max_jobs is not None:
+            self._check_job_limit(self._max_jobs)
 
     def finish(self, number: int) -> Delivery:
         """Return the delivery of a run that ended; `advance` is to follow."""
@@ -205,6 +223,8 @@ class Child:
             self.overdue.discard(number)
         if self.cancelled:
             self.cancelled.pop(number, None)
+        if self._max_jobs is not None:
+            self._check_job_limit(self._max_jobs)
         return delivery
 
     def advance(self) -> bool:

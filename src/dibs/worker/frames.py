@@ -43,6 +43,7 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     #: See `WorkerOptions`.
     path: tuple[bytes, ...] = ()
     imports: tuple[str, ...] = ()
+    max_memory: int | None = None
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True):
@@ -148,6 +149,12 @@ class Warned(msgspec.Struct, frozen=True, tag=13, array_like=True):
     values: tuple[str, ...]
 
 
+class OverMemory(msgspec.Struct, frozen=True, tag=20, array_like=True):
+    """From an executor: it uses more than `--max-memory`, and takes no further permit."""
+
+    used_bytes: int
+
+
 Frame = (
     Setup
     | Start
@@ -163,6 +170,7 @@ Frame = (
     | Cancel
     | Said
     | Warned
+    | OverMemory
 )
 
 

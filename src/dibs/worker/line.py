@@ -18,8 +18,23 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
+from dibs.outcome import Outcome
 from dibs.text.logformat import one_line
-from dibs.worker.frames import Cancel, Frame, FrameReader, Keep, Lost, Setup, Start, Stop, Warned, pack
+from dibs.worker.frames import (
+    Cancel,
+    Finished,
+    Frame,
+    FrameReader,
+    Keep,
+    Lost,
+    OverMemory,
+    Setup,
+    Start,
+    Stop,
+    Warned,
+    pack,
+)
+from dibs.worker.memory import MemoryLimit
 
 #: Bytes asked of the socket at a time.
 _READ_BYTES = 64 * 1024
@@ -64,6 +79,10 @@ class SupervisorLine:
         self._frames_and_permits.register(permits, select.POLLIN)
         #: The supervisor has said that no job will follow.
         self.is_stopped = False
+        self._memory_limit: MemoryLimit | None = None
+        #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
+        self._has_finished = False
+        self._is_over_memory = False
         os.register_at_fork(after_in_child=self._close)
 
     def fileno(self) -> int:
@@ -75,6 +94,8 @@ class SupervisorLine:
         setup = self._receive()[0]
         if not isinstance(setup, Setup):
             raise TypeError(f"The supervisor's first frame is a {type(setup).__name__}, not Setup.")
+        if setup.max_memory is not None:
+            self._memory_limit = MemoryLimit(setup.max_memory)
         return setup
 
     def wait(self, timeout: float | None = None) -> bool:
@@ -83,7 +104,7 @@ class SupervisorLine:
             if self.is_stopped or (self._permit and self._starts):
                 return True  # somebody has read it since the caller looked
             # A frame that somebody else has read may have its permit by now; most such were taken back.
-            news = self._frames_and_permits if self._starts else self._frames
+            news = self._frames_and_permits if self._starts and not self._is_over_memory else self._frames
             ready = news.poll(None if timeout is None else timeout * 1000)
             for descriptor, _ in ready:
                 if descriptor != self.permits:
@@ -121,6 +142,8 @@ class SupervisorLine:
     def take(self) -> Start | None:
         """Return the next job that may be started, now; None: there is none yet."""
         if not self._permit:
+            if self._memory_limit is not None and self._exceeds(self._memory_limit):
+                return None
             try:
                 self._permit = os.read(self.permits, 1)
             except BlockingIOError:
@@ -135,6 +158,20 @@ class SupervisorLine:
                 self._permit = b""
                 return start
         return None  # its frame is still on its way
+
+    def finish(self, number: int, outcome: Outcome) -> None:
+        """Report the outcome of a run."""
+        if self._memory_limit is not None:
+            self._has_finished = True
+            self._exceeds(self._memory_limit)  # first, so that the supervisor does not fill the slot again
+        self.send(Finished(number, outcome))
+
+    def _exceeds(self, limit: MemoryLimit) -> bool:
+        """Tell whether this executor has exceeded its memory limit, and report that once."""
+        if self._has_finished and not self._is_over_memory and (used := limit.exceeded_with()) is not None:
+            self._is_over_memory = True
+            self.send(OverMemory(used))
+        return self._is_over_memory
 
     def send(self, *frames: Frame) -> None:
         """Send frames."""

@@ -14,7 +14,7 @@ from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
 from dibs.worker.executor import Executor, end_with
-from dibs.worker.frames import Finished, Overdue, Start
+from dibs.worker.frames import Overdue, Start
 from dibs.worker.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.options import TIMEOUT_PATIENCE
@@ -142,7 +142,7 @@ class _Loop:
             )
         if not isinstance(outcome, Done) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
-        self._line.send(Finished(start.number, outcome))
+        self._line.finish(start.number, outcome)
 
     def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
         if self._executor.gevent is not None or find_gevent() is None:

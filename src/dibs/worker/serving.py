@@ -9,7 +9,7 @@ from typing import Any
 
 from dibs.execution.lifespan import finish
 from dibs.worker.executor import Executor, end_with
-from dibs.worker.frames import Finished, Start
+from dibs.worker.frames import Start
 from dibs.worker.greenlets import suspend_others
 from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter
 from dibs.worker.relay import Relay, SlotThread
@@ -40,7 +40,7 @@ def _serve_alone(executor: Executor) -> None:
         if start is None:
             line.wait()
         else:
-            line.send(Finished(start.number, executor.run(start, interrupter)))
+            line.finish(start.number, executor.run(start, interrupter))
 
 
 def _serve_on_greenlets(executor: Executor) -> None:
@@ -53,7 +53,7 @@ def _serve_on_greenlets(executor: Executor) -> None:
     def work(start: Start | None) -> None:
         try:
             while start is not None:
-                line.send(Finished(start.number, executor.run(start, interrupter)))
+                line.finish(start.number, executor.run(start, interrupter))
                 start = line.take()
         except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job for ever
             end_with(error)
@@ -86,7 +86,7 @@ def _serve_on_threads(executor: Executor) -> None:
         try:
             runner = SlotThread(relay)
             while (start := runner.take()) is not None:
-                line.send(Finished(start.number, executor.run(start, interrupter)))
+                line.finish(start.number, executor.run(start, interrupter))
         except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
             end_with(error)
 

@@ -175,7 +175,7 @@ class Slots:
     @property
     def lacks_quarantine(self) -> bool:
         """Whether an executor is to be started for a suspect."""
-        kept = [child for child in self.children if child.is_quarantine]
+        kept = [child for child in self.children if child.is_quarantine and not child.is_retired]
         empty = sum(not child.running for child in kept)
         wanted = max(len(self._suspects), int(time.monotonic() < self._kept_until))
         return wanted > empty and len(kept) < self._executors
@@ -183,7 +183,7 @@ class Slots:
     def start_suspects(self) -> None:
         """Start suspects, each alone: in executors that are kept for them, or in empty ones, which then are."""
         for child in [child for child in self.children if child.is_quarantine and not child.running]:
-            if not self._suspects and time.monotonic() >= self._kept_until:
+            if child.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
                 child.set_quarantine(is_on=False)
             elif not self._suspects:
                 continue

@@ -24,7 +24,19 @@ from dibs.worker.activity import Activity
 from dibs.worker.broker_client import BrokerClient
 from dibs.worker.cancelling import Canceller, final
 from dibs.worker.child import Child, Death
-from dibs.worker.frames import Finished, Frame, Overdue, Ready, Said, Setup, StartFailed, TimerStarted, Warned, Worn
+from dibs.worker.frames import (
+    Finished,
+    Frame,
+    Overdue,
+    OverMemory,
+    Ready,
+    Said,
+    Setup,
+    StartFailed,
+    TimerStarted,
+    Warned,
+    Worn,
+)
 from dibs.worker.note_collector import NoteCollector
 from dibs.worker.options import WorkerOptions
 from dibs.worker.orphans import reap_orphans
@@ -71,7 +83,7 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
         self._client = BrokerClient(self._selector)
-        self._watchdog = Watchdog(options)
+        self._watchdog = Watchdog()
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
@@ -148,7 +160,6 @@ class Supervisor:
             self._snapshots.is_stale = True
             self._resize()
             self._reap()
-        self._watchdog.look(self._slots.children, time.monotonic())
         self._replace()
         self._collector.tell()
         self._client.record()
@@ -202,10 +213,8 @@ class Supervisor:
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.pid, error)
             child.kill()
-        if child.advance():
-            self._watchdog.note_end(child)
-            if child.started >= self._spawn_pause.began:  # that older ones go on proves nothing
-                self._spawn_pause.reset()
+        if child.advance() and child.started >= self._spawn_pause.began:  # that older ones go on proves nothing
+            self._spawn_pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
         match frame:
@@ -217,6 +226,9 @@ class Supervisor:
                 self._on_overdue(child, number)
             case Worn():
                 child.wear_out("a thread was interrupted")
+            case OverMemory(used_bytes=used):
+                child.retire_at_limit(f"{used / 1e6:.0f} MB in use")
+                self._recall(child)
             case Warned():
                 self._on_warned(frame)
             case Ready():
@@ -310,6 +322,8 @@ class Supervisor:
             if self._lost != known:
                 child.tell_lost(self._lost)
             self._flush(child)
+        if deliveries and self._options.max_jobs is not None:
+            self._replace()  # an executor may have got its last job
 
     def _recall(self, child: Child) -> None:
         """Take back what an executor has not started, for others to do."""
@@ -341,10 +355,17 @@ class Supervisor:
 
     def _spawn(self) -> None:
         options = self._options
+        setup = Setup(
+            options.app,
+            self._url,
+            options.slots,
+            options.logs_json,
+            options.path,
+            options.imports,
+            options.max_memory,
+        )
         try:
-            child = Child(
-                Setup(options.app, self._url, options.slots, options.logs_json, options.path, options.imports)
-            )
+            child = Child(setup, options.max_jobs)
         except OSError as error:
             if not self._client.is_connected:
                 raise
