@@ -496,6 +496,24 @@ def test_a_network_file_system_is_refused_unless_told_otherwise(
     world.open().send([job("a")])
 
 
+@pytest.mark.parametrize(
+    ("kind", "way_out"),
+    [
+        ("fakeowner", "Docker Desktop.*named volume"),
+        ("drvfs", "Windows drive.*home directory"),
+        ("fuse.grpcfuse", "named volume"),
+        ("9p", "in WSL your home directory"),
+    ],
+)
+def test_a_folder_of_the_host_is_refused_with_the_way_out(world, monkeypatch, tmp_path, kind, way_out):
+    mounts = tmp_path / "mountinfo"
+    mounts.write_text(f"24 1 8:1 / / rw - {kind} host rw\n")
+    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+
+    with pytest.raises(StoreUnusable, match=f"{kind} file system.*{way_out}"):
+        world.open().send([job("a")])
+
+
 def test_a_file_that_is_mounted_without_its_directory_is_refused_unless_told_otherwise(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -37,7 +37,15 @@ _SHARED = (
     "pvfs2",
     "orangefs",
     "acfs",
+    "fakeowner",
+    "drvfs",
 )
+#: The way out for the types that show a folder of the host to a container or to WSL.
+_HOST_FOLDERS = {
+    "fakeowner": "This is a folder that Docker Desktop shares with its host. Keep the file in a named volume",
+    "drvfs": "This is a Windows drive in WSL. Keep the file in the Linux file system, such as your home directory",
+}
+_ANY_FOLDER = "Keep the file on a local disk (in Docker a named volume, in WSL your home directory)"
 #: Served by a program of this machine for its own disks.
 _LOCAL_FUSE = {"fuseblk", "fusectl", "fuse.fuse-overlayfs"}
 
@@ -53,8 +61,8 @@ def check_filesystem(path: Path) -> None:
     if is_shared(kind):
         raise StoreUnusable(
             f"{path.parent} is on a {kind} file system, where SQLite can corrupt a database that several processes "
-            "write. Keep the file on a local disk, use RabbitMQ (amqp://…) for several machines, or add ?unsafe_fs=1 "
-            "if only one kernel ever sees it."
+            f"write. {_HOST_FOLDERS.get(kind, _ANY_FOLDER)}, use RabbitMQ (amqp://…) for several machines, or add "
+            "?unsafe_fs=1 if only one kernel ever sees it."
         )
 
 
