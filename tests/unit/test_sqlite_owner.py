@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.rooted import as_root
 from tests.waiting import job
 from tests.worlds_sqlite import Process, SqliteWorld
 
@@ -99,3 +100,53 @@ except Exception as error:
 
     assert said.startswith("False ")
     assert said.count("Permission denied") == 2
+
+
+def test_a_closed_directory_is_named_as_the_cause(tmp_path):
+    closed = tmp_path / "closed"
+    closed.mkdir(mode=0o500)
+
+    said = refusal_as_nobody(f"sqlite:///{closed}/dibs.db")
+
+    assert said.endswith(f"Permission denied. This user must be able to enter and write to the directory {closed}.")
+
+
+def refusal_as_nobody(url):
+    script = f"""
+import shlex  # nobody may not be allowed to read it
+if os.getuid() == 0: os.setuid({NOBODY})
+try:
+    broker.send([job("a")])
+except Exception as error:
+    say(error)
+"""
+    with Process(url, script) as process:
+        return process.heard()
+
+
+@pytest.mark.slow
+def test_a_database_that_root_creates_belongs_to_the_owner_of_its_directory(world):
+    as_root("chown", f"{NOBODY}:{NOBODY}", str(world.path.parent), otherwise="nobody else may give files away")
+    script = f"from dibs.brokers import connect; connect({world.url!r}).queues()"
+
+    as_root(sys.executable, "-c", script, otherwise="nobody else may give files away")
+
+    try:
+        as_root("chmod", "755", str(world.path.parent), otherwise="nobody else may give files away")
+        assert {path.stat().st_uid for path in world.path.parent.iterdir()} == {NOBODY}
+    finally:
+        as_root("chown", "-R", str(os.getuid()), str(world.path.parent), otherwise="nobody else may give files away")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("suffix", ["", "-run"])
+def test_a_file_that_belongs_to_root_gets_the_command_that_hands_it_over(world, suffix):
+    world.open().queues()
+    world.restart()
+    as_root("chown", "-R", "0", f"{world.path}{suffix}", otherwise="nobody else may take files")
+
+    said = refusal_as_nobody(world.url)
+
+    as_root("chown", "-R", str(os.getuid()), f"{world.path}{suffix}", otherwise="nobody else may take files")
+    assert f"{world.path}{suffix} belongs to root" in said
+    assert said.endswith(f"sudo chown -R {os.getuid() or NOBODY} {world.path}*")

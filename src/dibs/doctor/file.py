@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene
-from dibs.model.facts import StoreFacts
+from dibs.model.facts import FileFacts, StoreFacts
 from dibs.model.url import of_file
 from dibs.text.commands import shell
 
@@ -115,12 +115,7 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
     database = store.files[0]
     for each in store.files:
         if not each.is_usable:
-            yield _access(
-                f"This user cannot read and write {each.path}.",
-                f"chmod u+rwX {shell(each.path)}*"  # SQLite creates -wal and -shm with the mode of the database
-                if each.owner == os.geteuid()
-                else f"run dibs as user {each.owner}, who owns it",
-            )
+            yield _access(f"This user cannot read and write {each.path}.", _grant(each))
         elif each.owner != database.owner:
             yield _access(
                 f"{each.path} belongs to user {each.owner}, the database to user {database.owner}.",
@@ -156,6 +151,15 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
             why="It is needed only to roll back to the older version of dibs.",
             mend=f"rm {shell(copy)}",
         )
+
+
+def _grant(file: FileFacts) -> str:
+    """Return how this user gets access to a file."""
+    if file.owner == os.geteuid():
+        return f"chmod u+rwX {shell(file.path)}*"  # SQLite creates -wal and -shm with the mode of the database
+    if file.owner == 0:
+        return f"sudo chown -R {os.geteuid()} {shell(file.path)}*  # root owns it"
+    return f"run dibs as user {file.owner}, who owns it"
 
 
 def _access(what: str, mend: str) -> Finding:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from dibs.brokers.sqlite.owner import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
 
 #: What happened and what to do, by SQLite's primary result code. The path is filled in.
@@ -33,6 +34,9 @@ _TEXTS = {
     ),
     sqlite3.SQLITE_TOOBIG: "SQLite refuses a value for {path} as too large ({error}).",
 }
+
+#: The codes that a missing permission can cause.
+_DENIED = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM, sqlite3.SQLITE_CANTOPEN}
 
 #: What SQLite and its driver raise for the values of one row: it does not concern the rows of others.
 FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
@@ -87,12 +91,22 @@ def is_uncertain(error: BrokerError) -> bool:
 
 def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     """Return the error that says what happened to `path` and what to do."""
-    if isinstance(error, OSError):
-        return StoreUnusable(f"{error.filename or path}: {error.strerror}. dibs needs it to use {path}.")
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    if (isinstance(error, PermissionError) or code in _DENIED) and (cause := explain_owner(path)):
+        return StoreUnusable(f"Permission denied: {cause}")
+    if isinstance(error, OSError):
+        return StoreUnusable(_system_text(error, path))
     name = getattr(error, "sqlite_errorname", "no code")
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return BrokerBusy(f"{path} is locked by another program ({error}): nothing was stored. Try again later.")
     if text := _TEXTS.get(code):
         return StoreUnusable(text.format(path=path, error=error, name=name))
     return StoreUnusable(f"{path} could not be used: {error} ({name}). It may have been changed by another program.")
+
+
+def _system_text(error: OSError, path: Path) -> str:
+    if error.filename and str(error.filename) != str(path):
+        return f"{error.filename}: {error.strerror}. dibs needs it to use {path}."
+    if isinstance(error, PermissionError):
+        return f"{path}: {error.strerror}. This user must be able to enter and write to the directory {path.parent}."
+    return f"{path}: {error.strerror}. Check its disk, or name another file in DIBS_URL."

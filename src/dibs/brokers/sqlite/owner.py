@@ -1,8 +1,8 @@
-"""Making what stands beside the database, for its owner alone.
+"""Making the database and what stands beside it, for its owner alone.
 
-What root makes, as with one `sudo dibs result --wait`, is given to the owner of the database: else the programs of
-that user could not open it, and nobody would remove it. Links are not followed there, as their maker could have
-root give him any file.
+If root creates a database, the owner of its directory gets it. If root creates a file beside it, as with one
+`sudo dibs result --wait`, the owner of the database gets that. Otherwise that user's programs could not open them.
+Links are not followed there, because their maker could have root give away any file.
 """
 
 from __future__ import annotations
@@ -12,7 +12,37 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from dibs.text.commands import shell
+
 _FLAGS = os.O_RDWR | os.O_CLOEXEC
+
+
+def make_database(path: Path) -> None:
+    """Create an empty database file, unless another process was first."""
+    with suppress(FileExistsError):
+        # SQLite gives the -wal and -shm files the database's own mode and owner.
+        descriptor = os.open(path, _FLAGS | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            _give_away(descriptor, path.parent)
+        finally:
+            os.close(descriptor)
+
+
+def explain_owner(database: Path) -> str | None:
+    """Return the cause and the way out if another user's file keeps this process from the database."""
+    user = os.geteuid()
+    for path in (Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm", "-run")):
+        with suppress(OSError):
+            found = path.stat()
+            owner = found.st_uid
+            if owner != user and found.st_mode & stat.S_IWUSR and not os.access(path, os.R_OK | os.W_OK):
+                name = f"user {owner}" if owner else "root"
+                other = f"Run all programs as user {owner}, or give" if owner else "Give"
+                return (
+                    f"{path} belongs to {name}, and this program runs as user {user}. "
+                    f"{other} the files to this user: sudo chown -R {user} {shell(str(database))}*"
+                )
+    return None
 
 
 def make_directory(path: Path, database: Path) -> None:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.errors import translated
+from dibs.brokers.sqlite.owner import make_database
 from dibs.errors import StoreUnusable
 
 #: STRICT tables; RETURNING is from 3.35.
@@ -42,5 +43,4 @@ def check_place(path: Path, *, may_create: bool) -> None:
             f"There is no database {path}. Start a worker to create it, or set DIBS_URL to an existing file."
         )
     with translated(path):
-        # SQLite gives the -wal and -shm files the database's own mode.
-        os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+        make_database(Path(os.path.realpath(path)))
