@@ -306,6 +306,80 @@ def test_a_file_that_was_replaced_by_its_backup_is_worked_on(stage: SqliteStage)
     stage.assert_done_once({"in the backup", "after"})
 
 
+def copy_online(source: Path, target: Path) -> None:
+    """Back up or restore with SQLite's own means."""
+    with closing(sqlite3.connect(source)) as connection, closing(sqlite3.connect(target)) as copy:
+        connection.backup(copy)
+
+
+def test_a_worker_that_a_restore_has_removed_ends_and_names_the_restore(stage: SqliteStage) -> None:
+    stage.enqueue("work", "in the backup")
+    copy_online(stage.world.path, stage.directory / "backup.db")
+    worker = stage.worker("-p", "1", "-q", "left")
+
+    copy_online(stage.directory / "backup.db", stage.world.path)
+    stage.worker("-p", "1")
+
+    assert_ended_once_and_for_all(worker, "a backup is restored")
+    stage.assert_done_once({"in the backup"})
+
+
+def test_a_job_that_was_claimed_after_a_restore_outlives_its_worker(stage: SqliteStage) -> None:
+    stage.enqueue("work", "claimed")
+    copy_online(stage.world.path, stage.directory / "backup.db")
+    script = f"""
+consumer = connect({stage.world.url!r}, namespace={stage.namespace!r}).consume(["default"], limit=1)
+consumer.receive(0)
+consumer._membership._next_look += 60
+say("joined"); input(); say(len(consumer.receive(1))); input()
+"""
+    with Process(stage.world.url, script) as doomed:
+        assert doomed.heard() == "joined"
+        copy_online(stage.directory / "backup.db", stage.world.path)
+        doomed.tell("\n")
+        assert doomed.heard() == "1"
+        other = stage.producer().consume(["default"], limit=1)
+        assert other.receive(1) == []  # its holder lives
+
+    stage.worker("-p", "1")
+
+    stage.assert_done_once({"claimed"})
+
+
+def test_a_job_that_a_restore_brings_back_as_running_runs_again(stage: SqliteStage) -> None:
+    worker = stage.worker("-p", "1")
+    gate = stage.hold(worker)
+    copy_online(stage.world.path, stage.directory / "backup.db")
+    gate.touch()
+    until(lambda: stage.ask("SELECT count(*) FROM dibs_jobs WHERE state < 4") == "0")
+
+    copy_online(stage.directory / "backup.db", stage.world.path)
+
+    stage.wait_for("end", 2)
+    assert "as after a restore" in worker.log
+
+
+def test_a_producer_that_archived_its_folder_is_told_the_cause(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    world = SqliteWorld(tmp_path / "data")
+    script = f"""
+broker.send([job("a")])
+__import__("shutil").make_archive({str(tmp_path / "backup")!r}, "tar", {str(world.path.parent)!r})
+say("archived"); input()
+try:
+    broker.send([job("a")])
+except Exception as error:
+    say(error)
+"""
+    with Process(world.url, script) as producer:
+        assert producer.heard() == "archived"
+        assert world.open().queues()[0].ready == 1
+        world.close()
+        producer.tell("\n")
+
+        assert re.search("Restart this program.*lost its locks.*an archive", producer.heard())
+
+
 def test_a_worker_whose_lock_file_was_removed_makes_another_and_is_taken_over_from(stage: SqliteStage) -> None:
     doomed = stage.worker("-p", "1")
     gate = stage.hold(doomed)

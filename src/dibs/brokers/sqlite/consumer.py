@@ -147,6 +147,7 @@ class SqliteConsumer:
                 return got  # it is begun before anything else is looked at: `fileno` stays readable for that
         if self._membership.tend():
             self._look_for_cancels()
+            self._membership.requeue_strays(self._held)
         self._prune()
         if time.monotonic() >= self._next_sweep:
             self._sweep_tags()

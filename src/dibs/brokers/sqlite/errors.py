@@ -70,7 +70,9 @@ def torn(path: Path, changed: str) -> StoreGone:
     """Return what says that a file beside the database is not the one that it was opened with."""
     return StoreGone(
         f"{changed} was removed or replaced while {path} was open: nothing was stored. Restart this program and "
-        "every other one that had the database open; remove no more files."
+        "every other one that had the database open. If nobody removed the file, SQLite did, because this program "
+        "lost its locks: that happens when it reads the database's files itself, as for a copy or an archive. Make "
+        "backups in another process."
     )
 
 

@@ -15,13 +15,13 @@ import os
 import socket
 import sqlite3
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
-from dibs.brokers.sqlite import cancels
+from dibs.brokers.sqlite import cancels, restores
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.gate import parking
@@ -57,6 +57,7 @@ WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
 _ADD = insert_into("dibs_workers", ("slot", "host", "pid", "boot", "started", "lock", "queues")) + " RETURNING id"
 _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
+_IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
 _DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
 _OTHERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers WHERE id <> ? ORDER BY id"
 # Each is served by dibs_running: one worker's receipts are a range.
@@ -104,6 +105,7 @@ class Membership:
         self._waiters = waiters
         self._next_look = self._hurry_until = 0.0
         self._reported: set[int] = set()
+        self._started = now_ms()
         #: Shown to people: host and process.
         self.name = f"{socket.gethostname()}:{os.getpid()}"
         with store.write(connection):
@@ -145,6 +147,23 @@ class Membership:
             self._look()
         return news.has_cancels or is_time
 
+    def requeue_strays(self, held: Collection[tuple[int, int]]) -> None:
+        """Requeue the running jobs that no worker holds, as after a restore. `held` has this worker's receipts."""
+        with self._store.read():
+            strays = restores.find_running(self._connection, *receipts_of(self.id)).difference(held)
+            for worker in restores.find_unregistered(self._connection, CLAIM_BITS):
+                if not _is_locked(lock_path(self._store.directory, worker)):
+                    strays |= restores.find_running(self._connection, *receipts_of(worker))
+        if not strays:
+            return
+        with self._store.write(self._connection, size=len(strays) * 256):
+            queues, cancelled = restores.requeue(self._connection, strays)
+            blocked = parking.blocked_queues(self._connection)
+        self._waiters.wake(cancelled)
+        self._board.wake([*queues, *blocked], SLOTS)
+        if queues:
+            _LOG.warning("Running jobs had no worker, as after a restore, and were requeued. jobs=%d", len(queues))
+
     def leave(self) -> None:
         """Give back what is held, and go. Costs the jobs nothing.
 
@@ -175,7 +194,7 @@ class Membership:
         """Insert the row and lock its file. Ids whose lock is taken belong to an older database of this name."""
         boot = _boot()
         while True:
-            values = (self.slot, socket.gethostname(), os.getpid(), boot, now_ms(), "", queues)
+            values = (self.slot, socket.gethostname(), os.getpid(), boot, self._started, "", queues)
             (worker,) = self._connection.execute(_ADD, values).fetchone()
             descriptor = _lock(lock_path(self._store.directory, worker))
             if descriptor is None:
@@ -187,6 +206,9 @@ class Membership:
     def _look(self) -> None:
         """Take over from whoever is dead; watch the next ones that are not."""
         self._store.check(self._connection)
+        with self._store.read():
+            if self._connection.execute(_IS_LISTED, (self.id, self._started)).fetchone() is None:
+                raise restores.restored(self._store.path)  # no other worker would notice this one's death
         if not self._has_lock_file():
             self._renew_lock()
         others = self._others()
@@ -336,6 +358,16 @@ def _lock(path: Path) -> int | None:
         os.close(descriptor)
         return None
     return descriptor
+
+
+def _is_locked(path: Path) -> bool:
+    """Tell whether a process holds this lock file."""
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    return False
 
 
 def _remove_files(directory: Path, worker: int) -> None:

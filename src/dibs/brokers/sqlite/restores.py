@@ -1,0 +1,54 @@
+"""Finds the running jobs that a restore has left without a holder.
+
+SQLite's online restore replaces all rows while the files stay the same. It can remove the row of a live worker, and
+bring back jobs as running that have ended since the backup.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Collection
+from pathlib import Path
+
+from dibs.brokers.sqlite import cancels
+from dibs.brokers.sqlite.gate import parking
+from dibs.errors import StoreGone
+
+# Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
+_UNREGISTERED = """
+SELECT DISTINCT receipt >> ?1 FROM dibs_jobs
+WHERE state = 2 AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT id FROM dibs_workers)
+"""
+_RUNNING = "SELECT seq, receipt FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
+# Served by the primary key.
+_REQUEUE = """
+UPDATE dibs_jobs SET state = 0, receipt = NULL, started = NULL
+WHERE (seq, receipt) IN (SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))
+RETURNING id, queue
+"""
+
+
+def restored(path: Path) -> StoreGone:
+    """Return the error for a worker whose row is gone."""
+    return StoreGone(
+        f"{path} no longer lists this worker. This happens when a backup is restored into a database that is in "
+        "use. Restart the worker."
+    )
+
+
+def find_unregistered(connection: sqlite3.Connection, claim_bits: int) -> list[int]:
+    """Return the ids of the workers that hold jobs but have no row."""
+    return [worker for (worker,) in connection.execute(_UNREGISTERED, (claim_bits,))]
+
+
+def find_running(connection: sqlite3.Connection, first: int, last: int) -> set[tuple[int, int]]:
+    """Return the place and receipt of each running job in this range of receipts."""
+    return set(connection.execute(_RUNNING, (first, last)))
+
+
+def requeue(connection: sqlite3.Connection, receipts: Collection[tuple[int, int]]) -> tuple[list[str], list[str]]:
+    """Make these running jobs ready. Return the queue of each, and the ids of those that were cancelled instead."""
+    queues = dict(connection.execute(_REQUEUE, (json.dumps(list(receipts)),)).fetchall())
+    parking.park(connection, list(queues))
+    return list(queues.values()), cancels.carry_out(connection) if queues and cancels.asked(connection) else []
