@@ -25,6 +25,7 @@ from dibs.brokers.rabbitmq.ledger.longruns import LongRuns
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
+from dibs.brokers.rabbitmq.queues.early import EarlyArrivals
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT, RoundRobin
 from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, Session, key_of
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
@@ -78,8 +79,10 @@ class Receiver:
             lambda: self.mailbox.unfilled_room(self.limit), lambda subscription: subscription.widen(self.capacity)
         )
         self.trials = asyncio.Semaphore(_TRIALS)
+        self.most_consumers = MOST_CONSUMERS
         self._extra_connections: list[asyncio.Task[None]] = []
         self._is_stopped = False
+        self._early = EarlyArrivals()
         self._pickup_timer: asyncio.TimerHandle | None = None
         self.has_ledger = streams is not None
         self.worker = f"{socket.gethostname()}:{os.getpid()}"
@@ -225,6 +228,9 @@ class Receiver:
             if received.is_again or message.returns:
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
             if message.headers and read_keys(message.headers) is not None:  # an older version replayed or moved it
+                self.settlement.settle((), [(hold, Replacement(message))])
+                continue
+            if received.was_delayed and self._early.is_early(message):
                 self.settlement.settle((), [(hold, Replacement(message))])
                 continue
             arrived.append(Delivery(message=message, receipt=hold, returns=returns))

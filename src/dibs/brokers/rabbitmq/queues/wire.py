@@ -118,6 +118,8 @@ class Received(msgspec.Struct, frozen=True):
     returns: int | None
     #: Whether it was delivered before.
     is_again: bool
+    #: Whether it comes out of a delay queue.
+    was_delayed: bool = False
 
     @property
     def letter(self) -> DeadLetter:
@@ -216,7 +218,7 @@ def decode(
     is_lease = way is not None and way[1] == "lease"
     if is_lease and returns is not None:
         returns += 1  # its worker was lost; the count before the lease is unknown
-    return Received(message, marks, returns, redelivered or is_lease)
+    return Received(message, marks, returns, redelivered or is_lease, was_delayed=way is not None and not is_lease)
 
 
 def _read_plain(plain: Plain, body: bytes, queue: str, *, redelivered: bool) -> Received:
