@@ -16,6 +16,7 @@ from pika.channel import Channel as PikaChannel
 from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
@@ -61,7 +62,7 @@ def test_what_no_slot_is_free_for_is_given_back_once(world: RabbitWorld) -> None
 
 
 def test_what_is_given_back_is_not_handed_on_from_subscription_to_subscription(world: RabbitWorld) -> None:
-    broker, ways = world.open(), 24
+    broker, ways = world.open(), MOST_CONSUMERS
     busy = broker.consume(["a"], limit=100 * ways)
     for way in range(1, ways + 1):
         busy.receive(100 * way)

@@ -52,6 +52,11 @@ class Browser:
         self._bytes = self._cancelled = self._enough = 0
         self._has_enough = asyncio.Event()
 
+    @property
+    def active_consumers(self) -> int:
+        """How many consumers are not cancelled."""
+        return self.consumers - self._cancelled
+
     def fitting(self, size_bytes: int) -> int:
         """Return how many messages of the average size so far fit into `size_bytes`."""
         return size_bytes * self.count // (self._bytes or 1)

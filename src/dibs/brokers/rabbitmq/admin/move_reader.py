@@ -13,13 +13,13 @@ from pika import exceptions
 
 from dibs.brokers.move_contract import BATCH, BATCH_BYTES
 from dibs.brokers.rabbitmq.admin.browser import Browsed, Browser, requeue_all
-from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, MOST_CONSUMERS, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 
 #: The prefetch before message sizes are known, and its later limits in messages and bytes.
 _FIRST_AHEAD, _AHEAD, _AHEAD_BYTES = 50, 1000, 16 * 1024 * 1024
 #: The most consumers whose messages the server requeues in order.
-_MOST_CONSUMERS = 32
+_ORDERED_CONSUMERS = 32
 
 
 class MoveReader:
@@ -33,8 +33,8 @@ class MoveReader:
         self._browser = Browser(name)
         #: The tags of the messages that `take` returned and that are not acknowledged, in order.
         self._in_hand: dict[int, None] = {}
-        #: The prefetch of all consumers together.
-        self._capacity = 0
+        #: The prefetch of all active consumers together, and the last tag of the cancelled ones.
+        self._capacity = self._cancelled_tag = 0
         #: Nothing more is taken.
         self.is_over = False
 
@@ -105,17 +105,25 @@ class MoveReader:
     async def _look_ahead(self) -> None:
         """Add a consumer if the held messages leave too little prefetch."""
         ahead = max(1, min(_AHEAD, self._browser.fitting(_AHEAD_BYTES))) if self._browser.count else 0
-        room = self._capacity - len(self._in_hand)
-        if self._browser.consumers < _MOST_CONSUMERS and room < ahead:
+        if self._browser.consumers < _ORDERED_CONSUMERS and self._room() < ahead:
             await self._widen(min(MAX_PREFETCH, max(ahead, len(self._in_hand))))
 
+    def _room(self) -> int:
+        """Return the prefetch of the active consumers that taken messages do not occupy."""
+        if not self._cancelled_tag:
+            return self._capacity - len(self._in_hand)
+        return self._capacity - sum(tag > self._cancelled_tag for tag in self._in_hand)
+
     async def _widen(self, window: int) -> None:
+        if self._browser.active_consumers == MOST_CONSUMERS:
+            self._browser.unsubscribe(self.channel)
+            self._capacity, self._cancelled_tag = 0, self._browser.count
         await self._browser.subscribe(self.channel, window)
         self._capacity += window
 
     async def _look_if_over(self) -> None:
         """Stop consuming if the expected messages have arrived or the queue is empty."""
-        browser, has_room = self._browser, len(self._in_hand) < self._capacity
+        browser, has_room = self._browser, self._room() > 0
         if browser.count < self._expected and await browser.has_more(self.channel, has_room=has_room):
             return
         browser.unsubscribe(self.channel)

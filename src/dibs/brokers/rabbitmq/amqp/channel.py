@@ -18,6 +18,8 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 
 #: The largest prefetch that AMQP can express.
 MAX_PREFETCH = 65535
+#: The most consumers on one channel. Amazon MQ closes the connection at the eleventh.
+MOST_CONSUMERS = 10
 #: The arguments of a classic queue. A virtual host may have another default type.
 CLASSIC = {"x-queue-type": "classic"}
 

@@ -11,6 +11,8 @@ from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMism
 # AMQP reply codes, as the server closes channels and connections with them.
 ACCESS_REFUSED, NOT_FOUND, LOCKED, PRECONDITION_FAILED, NOT_IMPLEMENTED, INTERNAL_ERROR = 403, 404, 405, 406, 540, 541
 
+_NEEDS = 'The manual counts what dibs needs under "Hosted servers".'
+
 
 def code_of(error: BaseException | None) -> int:
     """Return the AMQP reply code with which the server closed a channel or connection; 0 for all else."""
@@ -30,6 +32,21 @@ def size_limit_of(error: BaseException) -> int | None:
     """Return the server's size limit in bytes if a message that exceeds it caused the error."""
     found = re.search(r"larger than configured max size (\d+)", text_of(error))
     return None if found is None else int(found[1])
+
+
+def consumer_limit_of(error: BaseException) -> int | None:
+    """Return the server's limit on the consumers of a channel if exceeding it caused the error."""
+    found = re.search(r"reached maximum \((\d+)\) of consumers per channel", text_of(error))
+    return None if found is None else int(found[1])
+
+
+def limit_advice(text: str) -> str | None:
+    """Return the way out if this text of the server says that a limit on queues or channels is reached."""
+    if re.search(r"queue limit .*is reached", text):
+        return f"Raise the server's queue limit, or delete unused queues. {_NEEDS}"
+    if re.search(r"number of channels opened .*has reached the maximum", text):
+        return f"Raise the server's channel limit, or close other connections. {_NEEDS}"
+    return None
 
 
 def has_no_streams(error: BaseException) -> bool:
@@ -58,7 +75,7 @@ def from_login(error: BaseException, location: str) -> BrokerError:
         )
     # A connection limit is also NOT_ALLOWED, but is temporary.
     if limit := re.search(r"(node |user )?connection limit \(\d+\) is reached", text):
-        return BrokerUnavailable(f"{location} refuses the connection: {limit[0]}. Raise it or close others.")
+        return BrokerUnavailable(f"{location} refuses the connection: {limit[0]}. Raise it or close others. {_NEEDS}")
     if "NOT_ALLOWED" in text:
         return AccessRefused(f"{location} refuses the virtual host: it does not exist, or this user may not use it.")
     if advice := _tls_advice(text):
@@ -95,6 +112,10 @@ def from_channel(error: BaseException, location: str, doing: str) -> BrokerError
     code, text = code_of(error), text_of(error)
     if code == ACCESS_REFUSED:
         return AccessRefused(f"{location} does not allow {doing}: {text}. Grant this user the permission.")
+    if advice := limit_advice(text):
+        return BrokerUnavailable(f"{location} reached a limit while {doing}: {text}. {advice}")
+    if isinstance(error, exceptions.NoFreeChannels):
+        return BrokerUnavailable(f"{location} has no free channel for {doing}. Raise the server's channel_max.")
     if is_down(error):  # a classic queue lives on one node of its cluster
         return BrokerUnavailable(f"{location} failed while {doing}: {text}. Start that node or use quorum queues.")
     if code == NOT_FOUND:

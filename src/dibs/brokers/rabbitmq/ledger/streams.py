@@ -111,8 +111,8 @@ class Streams:
         if missing not in self._told:
             level = logging.INFO if self._told else logging.WARNING  # most have one cause, and one warning will do
             self._told.add(missing)
-            text = "%s. Jobs still run. Grant the documented permissions, or add ledger=off to the URL. error=%s"
-            _log.log(level, text, missing, reason)
+            advice = errors.limit_advice(reason) or "Grant the documented permissions, or add ledger=off to the URL."
+            _log.log(level, "%s. Jobs still run. %s error=%s", missing, advice, reason)
 
 
 async def _declare(connection: Connection, name: str, arguments: Mapping[str, object]) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
-from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH
+from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.deliveries import RawDelivery
 from dibs.brokers.rabbitmq.amqp.link import Link
@@ -208,6 +208,11 @@ class Receiver:
         subscription.widen(min(lost, self.limit))
         self.on_health(subscription)
 
+    def on_crowded(self) -> None:
+        """Make the worker report its room again."""
+        self.capacity = 0
+        self.mailbox.wake()
+
     def on_health(self, subscription: Subscription) -> None:
         """Report an error to the worker only if no queue is left and waiting will not help."""
         self._starting.discard(subscription)
@@ -246,6 +251,7 @@ class Receiver:
         """Forget the deliveries of a closed channel that the worker has not taken. See `Subscriber.on_closed`."""
         untaken = self.mailbox.withdraw(lambda delivery: delivery.receipt.session is session)
         self.settlement.lose(session, {delivery.receipt for delivery in untaken})
+        self.most_consumers = errors.consumer_limit_of(reason) or self.most_consumers
         return self._renewal.learn(reason, is_lease=False)
 
     def _widen(self, capacity: int) -> None:

@@ -23,7 +23,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
-from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
+from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS, Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
@@ -70,6 +70,8 @@ class Renewal:
         #: Whether all deliveries need renewal, and whether lease copies do.
         self._is_needed = self._is_needed_again = False
         self._is_refused = False
+        #: The most lease queues that one channel consumes.
+        self._most_queues = MOST_CONSUMERS
         #: Lease queues that were made, and those of them that a copy may still be in.
         self._made: set[str] = set()
         #: The exchange by which copies go back. A queue that is not ours to declare need not be bound to our own.
@@ -95,6 +97,7 @@ class Renewal:
 
     def learn(self, reason: Exception, *, is_lease: bool) -> bool:
         """Tell whether a channel was closed by the timeout; then renew in time from now on."""
+        self._most_queues = errors.consumer_limit_of(reason) or self._most_queues
         found = re.search(r"Timeout value used: (\d+) ms", errors.text_of(reason))
         if found is None:
             return False
@@ -138,7 +141,7 @@ class Renewal:
             (hold, message) for hold, message in self._settlement.unsettled(aged) if self._is_in_danger(hold, message)
         ]
         if due and not self._is_refused and (self._round is None or self._round.done()):
-            self._round = asyncio.get_running_loop().create_task(self._renew(due))
+            self._round = asyncio.get_running_loop().create_task(self._renew_all(due))
         self._look_again()
 
     def _is_in_danger(self, hold: HeldMessage, message: Message) -> bool:
@@ -146,6 +149,13 @@ class Renewal:
             return self._is_needed_again
         # A queue that dibs did not declare may have any arguments.
         return self._is_needed or not self._topology.may_declare or message.queue in self._topology.foreign
+
+    async def _renew_all(self, due: Sequence[tuple[HeldMessage, Message]]) -> None:
+        """Renew in groups of queues, because each queue needs a consumer."""
+        queues, size = sorted({message.queue for _, message in due}), self._most_queues
+        for first in range(0, len(queues), size):
+            if not self._is_refused:
+                await self._renew([each for each in due if each[1].queue in queues[first : first + size]])
 
     async def _renew(self, due: Sequence[tuple[HeldMessage, Message]]) -> None:
         """Replace these deliveries with copies on one new channel."""

@@ -48,9 +48,15 @@ class Subscriber(Protocol):
     mailbox: Mailbox
     #: Limits the number of test connections.
     trials: asyncio.Semaphore
+    #: The most consumers on one channel.
+    most_consumers: int
 
     def on_ready(self, subscription: Subscription) -> None:
         """Note that the subscription has a new channel without consumers."""
+        ...
+
+    def on_crowded(self) -> None:
+        """Note that a subscription has cancelled its consumers, because its channel could take no more."""
         ...
 
     def on_health(self, subscription: Subscription) -> None:
@@ -224,7 +230,11 @@ class Subscription:
                 _log.warning("A queue was deleted while it was consumed from, or its node died. queue=%s", self.queue)
                 raise BrokerUnavailable("the server cancelled the consumer")
             elif (more := self._wanted - sum(self._consumers.values())) > 0:
-                await self._subscribe(channel, arrivals, more)
+                if len(self._consumers) < self._receiver.most_consumers:
+                    await self._subscribe(channel, arrivals, more)
+                else:  # one consumer for the worker's free room replaces them; their deliveries stay
+                    self.unsubscribe()
+                    self._receiver.on_crowded()
             elif (flushed := self._flushed) is not None:
                 self._flushed = None
                 await channel.round_trip()

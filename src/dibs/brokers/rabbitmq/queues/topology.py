@@ -327,6 +327,8 @@ class Topology:
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code != errors.PRECONDITION_FAILED:
                 raise
+            if advice := errors.limit_advice(error.reply_text):
+                raise BrokerUnavailable(f"Queue {name!r} cannot be declared: {error.reply_text}. {advice}") from error
             if _DISCONNECTED in arguments and _DISCONNECTED in error.reply_text:
                 return await self._declare_or_adopt(connection, name, QUORUM)
             if re.search(r"current is (the value )?'stream'", error.reply_text):
