@@ -239,6 +239,40 @@ class Node:
         finally:
             self.eval(f"Size = {before}, {set_to}")
 
+    @contextlib.contextmanager
+    def consumer_limit(self, count: int) -> Iterator[None]:
+        """Limit the consumers of channels that are opened meanwhile. RabbitMQ before 3.13 ignores the limit."""
+        self.eval(f"application:set_env(rabbit, consumer_max_per_channel, {count}).")
+        try:
+            yield
+        finally:
+            self.eval("application:set_env(rabbit, consumer_max_per_channel, infinity).")
+
+    @contextlib.contextmanager
+    def policy(self, pattern: str, definition: dict[str, int]) -> Iterator[None]:
+        """Have a policy for the matching queues for a while."""
+        name = f'<<"/">>, <<"{secrets.token_hex(4)}">>'
+        settings = ", ".join(f'{{<<"{key}">>, {value}}}' for key, value in definition.items())
+        self.eval(f'ok = rabbit_policy:set({name}, <<"{pattern}">>, [{settings}], 0, <<"queues">>, <<"tests">>).')
+        try:
+            yield
+        finally:
+            self.eval(f'ok = rabbit_policy:delete({name}, <<"tests">>).')
+
+    @contextlib.contextmanager
+    def virtual_host(self, limits: dict[str, int]) -> Iterator[str]:
+        """Have a virtual host with these limits for a while; yields its URL."""
+        name = secrets.token_hex(4)
+        self.eval(
+            f'V = <<"{name}">>, A = <<".*">>, ok = rabbit_vhost:add(V, V), '
+            'ok = rabbit_auth_backend_internal:set_permissions(<<"guest">>, V, A, A, A, V), '
+            f"ok = rabbit_vhost_limit:parse_set(V, {json.dumps(json.dumps(limits))}, V)."
+        )
+        try:
+            yield self.url + name
+        finally:
+            self.eval(f'rabbit_vhost:delete(<<"{name}">>, <<"tests">>).')
+
     def close(self) -> None:
         """Kill the node for good: its data is no longer needed, and a stop takes a second."""
         self.kill()

@@ -706,7 +706,7 @@ def test_a_record_that_is_too_large_for_the_server_holds_up_no_other(world: Rabb
         consumer.close()
 
         assert is_settled(world)
-        assert [entry.result for entry in of_kind(world, Ended)] == [b"2"]
+        assert [entry.result for entry in of_kind(world, Ended)] == [None, b"2"]
 
 
 def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> None:

@@ -26,7 +26,7 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import GATE, LOST, Names, Topology
-from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, MessageTooLarge, UnknownQueue, UsageError
+from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model import limits, settings
 from dibs.model.facts import Facts
 from dibs.model.message import Message, now_ms
@@ -49,6 +49,9 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
 
 _log = logging.getLogger("dibs.rabbitmq")
+
+#: Seconds that `check_storage` waits for the server at most.
+_STORAGE_TIMEOUT = 3.0
 
 
 class RabbitBroker:
@@ -124,6 +127,10 @@ class RabbitBroker:
             batch.records = enqueued_by(messages, producer.journal.withdrawn)
         producer.publish(batch, self._timeout)
         self._has_sent_gated |= is_gated
+
+    def check_storage(self) -> None:
+        """Raise `BrokerBusy` during a memory or disk alarm. The server then blocks the publishing connection."""
+        self._producer().check_storage(min(_STORAGE_TIMEOUT, self._timeout))
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""
@@ -418,15 +425,11 @@ class RabbitBroker:
 
     def _check_sizes(self, batch: PublishBatch, producer: Producer) -> None:
         """Reject oversized messages. The server would close the channel that all threads share."""
-        largest = max(batch.envelopes, key=lambda letter: len(letter.body))
         limit = producer.body_bytes or capabilities.BODY_BYTES
-        if len(largest.body) > limit:
+        if batch.largest_bytes > limit:
             limit = producer.body_bytes or self.capabilities.body_bytes
-        if len(largest.body) > limit:
-            raise MessageTooLarge(
-                f"Message {largest.id} has {len(largest.body)} bytes; {self.location} accepts at most {limit}. "
-                "Store large payloads elsewhere, and send a reference."
-            )
+        if batch.largest_bytes > limit:
+            raise batch.too_large(self.location, limit)
 
     def _order(self, wanted: Sequence[Entry], doing: str) -> None:
         if not self._has_ledger:

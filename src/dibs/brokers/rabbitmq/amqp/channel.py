@@ -164,6 +164,8 @@ class Channel:
 
     def _on_close(self, _: Any, reason: Exception) -> None:
         self.reason = reason
+        if (limit := errors.size_limit_of(reason)) is not None:
+            self.connection.size_limit = limit
         self.connection.confirms.pop(self.raw.channel_number, None)
         for answer in tuple(self._answers):
             if not answer.done():

@@ -25,6 +25,8 @@ from dibs.brokers.rabbitmq.amqp.codec import FRAME
 _READ_BYTES = 64 * 1024
 #: Seconds that ending an attempt to connect may take.
 _ABORT_TIMEOUT = 1.0
+#: Bodies up to this size are published without a trial. Amazon MQ allows twice as much by default.
+_SAFE_BYTES = 256 * 1024
 #: How the payloads of confirms begin.
 _ACK, _NACK = (struct.pack(">I", method.INDEX) for method in (spec.Basic.Ack, spec.Basic.Nack))
 
@@ -94,6 +96,10 @@ class Connection(AsyncioConnection):
         self._last_channel_number = 0
         #: Set once the socket is closed.
         self.ended = asyncio.Event()
+        #: The server's `max_message_size`, once it has refused a body, and the largest size that needs no trial.
+        self.size_limit: int | None = None
+        self.tried_bytes = _SAFE_BYTES
+        self.trying_size = asyncio.Lock()
         super().__init__(parameters, **callbacks)
 
     @property
@@ -105,6 +111,10 @@ class Connection(AsyncioConnection):
     def release(self) -> tuple[int, ...]:
         """The server's major and minor version."""
         return tuple(int(part) for part in re.findall(r"\d+", self.version)[:2])
+
+    def knows_size(self, size_bytes: int) -> bool:
+        """Tell whether it is known if a body of this size fits. See `trial.try_size`."""
+        return size_bytes <= self.tried_bytes or self.size_limit is not None
 
     async def open_another(self) -> Connection:
         """Open another connection to the same node. Raises as `connect` does."""

@@ -18,6 +18,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, Replayed
+from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
@@ -52,24 +53,27 @@ async def order(connection: Connection, streams: Streams, wanted: Collection[Ent
         LedgerUnavailable: the stream does not exist, or this user may not write to it.
         BrokerError: the server refused them for now.
     """
-    envelope = Envelope(streams.names.control, "", codec.encode({"app_id": "dibs"}), entries.encode(wanted))
+    stream, body, limit = streams.names.control, entries.encode(wanted), connection.size_limit
+    bodies = [body] if limit is None else fit_entries(body, limit)
+    envelopes = [Envelope(stream, "", codec.encode({"app_id": "dibs"}), each) for each in bodies]
     for is_declared in (False, True):
         try:
             if is_declared:
                 await streams.declare(connection)
-            (state,) = await publish_confirmed(connection, [envelope])
-            if state == PublishState.REFUSED:
-                raise BrokerError(f"The stream {envelope.exchange} has no leader and accepts no messages. Try again.")
-            if state == PublishState.STORED:
+            states = await publish_confirmed(connection, envelopes)
+            if PublishState.REFUSED in states:
+                raise BrokerError(f"The stream {stream} has no leader and accepts no messages. Try again.")
+            if PublishState.RETURNED not in states:
                 return
         except exceptions.ChannelClosedByBroker as error:
+            if connection.size_limit != limit:
+                await order(connection, streams, wanted)
+                return
             code, text = errors.code_of(error), errors.text_of(error)
             if code != errors.NOT_FOUND or is_declared:
-                raise LedgerUnavailable(
-                    f"Cannot cancel, pause or resume: {text}. Allow this user to declare and write "
-                    f"to {streams.names.control}."
-                ) from error
-    raise LedgerUnavailable(f"The exchange {streams.names.control} is not bound to a stream. Check its bindings.")
+                advice = errors.limit_advice(text) or f"Allow this user to declare and write to {stream}."
+                raise LedgerUnavailable(f"Cannot cancel, pause or resume: {text}. {advice}") from error
+    raise LedgerUnavailable(f"The exchange {stream} is not bound to a stream. Check its bindings.")
 
 
 async def cancel_asked(connection: Connection, stream: str, id: str, enqueued: int | None) -> int | None:  # noqa: A002

@@ -25,6 +25,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped
+from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.model.backoff import Backoff
@@ -173,6 +174,8 @@ class Journal:
             return b""
         if self._is_blocked:
             return b""
+        if (limit := self._publisher.channel.connection.size_limit) is not None:
+            self._waiting = deque(part for record in self._waiting for part in self._fit(record, limit))
         envelopes = []
         exchange = self._streams.names.ledger
         for record in self._waiting:
@@ -182,6 +185,17 @@ class Journal:
         frames = self._publisher.frames(envelopes)
         self._watchdog.watch(self._publisher)
         return frames
+
+    def _fit(self, record: Record, limit: int) -> list[Record]:
+        """Split a record that the server would refuse. Its caller waits for the last part."""
+        if len(record.body) <= limit:
+            return [record]
+        *parts, last = map(Record, fit_entries(record.body, limit) or [entries.encode([])])
+        self._bytes += sum(len(part.body) for part in (*parts, last)) - len(record.body)
+        for part in parts:
+            part.number = record.number
+        record.body = last.body
+        return [*parts, record]
 
     def _take(self, record: Record) -> None:
         if self._is_missing:
@@ -319,9 +333,8 @@ class Journal:
             case errors.ACCESS_REFUSED:
                 self._miss(errors.text_of(reason))
             case errors.PRECONDITION_FAILED:
-                limit = errors.size_limit_of(reason) or 0
-                for record in sent:
-                    if len(record.body) > limit:  # it would close the next channel too
+                if errors.size_limit_of(reason) is None:  # otherwise `_fit` knows the limit now
+                    for record in sent:  # it would close the next channel too
                         self._waiting.remove(record)
                         self._lose(record)
                 self._open_soon()

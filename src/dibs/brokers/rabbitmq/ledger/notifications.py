@@ -6,16 +6,20 @@ A process that misses an outcome finds it in the ledger. Runs on the producer's 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import codec, errors
+from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.trial import try_size
+from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -31,6 +35,8 @@ class Notification(NamedTuple):
     body: bytes
     #: The id of the request that it answers.
     correlation_id: str | None = None
+    #: Returns the bodies that replace one above the server's size limit.
+    fit: Callable[[bytes, int], list[bytes]] = fit_entries
 
 
 class Notifier:
@@ -44,6 +50,7 @@ class Notifier:
         self._waiting: deque[Notification] = deque(maxlen=_MOST)
         self._opening: asyncio.Task[None] | None = None
         self._is_refused = False
+        self._background = BackgroundTasks()
 
     def on_open(self, connection: Connection) -> None:
         """Use this connection from now on."""
@@ -70,12 +77,22 @@ class Notifier:
         self._flush(channel)
 
     def _flush(self, channel: Channel) -> None:
-        envelopes = []
+        connection, envelopes = channel.connection, list[Envelope]()
         for answer in self._waiting:
+            if not connection.knows_size(len(answer.body)):  # a refusal would also drop the messages behind it
+                self._background.begin(self._send_large(connection, answer))
+                continue
+            limit = connection.size_limit
+            bodies = [answer.body] if limit is None or len(answer.body) <= limit else answer.fit(answer.body, limit)
             header = codec.encode({"app_id": "dibs", "correlation_id": answer.correlation_id})
-            envelopes.append(Envelope(self._exchange, answer.queue, header, answer.body))
+            envelopes += [Envelope(self._exchange, answer.queue, header, body) for body in bodies]
         self._waiting.clear()
-        channel.connection.write(channel.frames(envelopes, is_mandatory=False))
+        connection.write(channel.frames(envelopes, is_mandatory=False))
+
+    async def _send_large(self, connection: Connection, answer: Notification) -> None:
+        with contextlib.suppress(exceptions.AMQPError):  # the connection is lost
+            await try_size(connection, self._exchange, len(answer.body))
+            self.send([answer])
 
     def _on_channel_closed(self, reason: Exception) -> None:
         self._channel = None

@@ -18,6 +18,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded, resolve
+from dibs.brokers.rabbitmq.ledger.fitting import fit_snapshot
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.ledger.snapshot import WorkerInfo
@@ -120,4 +121,4 @@ class Presence:
         if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return
         snapshot = self._snapshot and msgspec.structs.replace(self._snapshot, errors=self.errors.copy())
-        self._notify(Notification(queue, msgspec.json.encode(snapshot), asked.get("correlation_id")))
+        self._notify(Notification(queue, msgspec.json.encode(snapshot), asked.get("correlation_id"), fit_snapshot))

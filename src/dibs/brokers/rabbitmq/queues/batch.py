@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.queues.topology import (
     Names,
     steps_until,
 )
-from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain
+from dibs.errors import BadOption, BrokerBusy, DibsError, HandoverUncertain, MessageTooLarge
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import DEAD_SUFFIX
@@ -71,6 +71,7 @@ class PublishBatch:
         self._later = later
         #: How many delay levels are needed.
         self.levels = max((each.steps.bit_length() for each in later.values()), default=0)
+        self.largest_bytes = max((len(envelope.body) for envelope in envelopes), default=0)
         self.on_over: Callable[[], object] = bool  # replaced when it is submitted
         self.states = bytearray(len(envelopes))
         #: Messages that were sent and never answered. They may be stored.
@@ -123,6 +124,14 @@ class PublishBatch:
             for index, (envelope, state) in enumerate(zip(self.envelopes, self.states, strict=True))
             if state not in in_doubt and index not in self.doubtful
         ]
+
+    def too_large(self, location: str, limit: int) -> MessageTooLarge:
+        """Return the error for its largest message, whose body has more than `limit` bytes."""
+        largest = max(self.envelopes, key=lambda envelope: len(envelope.body))
+        return MessageTooLarge(
+            f"Message {largest.id} has {len(largest.body)} bytes; {location} accepts at most {limit}. "
+            "Store large payloads elsewhere, and send a reference."
+        )
 
     def failure(self, location: str, timeout: float, unreachable: DibsError | None) -> DibsError:
         """Return the error for a caller that waited `timeout` seconds. `unreachable` is the connection's error."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import logging
 import threading
 import time
 from collections import deque
@@ -22,6 +23,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
+from dibs.brokers.rabbitmq.amqp.trial import try_publish, try_size
 from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
@@ -35,6 +37,8 @@ from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailabl
 from dibs.model.backoff import Backoff
 from dibs.model.url import Address
 from dibs.process.closing import close_at_exit
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 #: How many messages, and how many bytes of bodies, may be on their way unconfirmed.
 _WINDOW, _WINDOW_BYTES = 2000, 16 * 1024 * 1024
@@ -52,6 +56,10 @@ _LAST_ANSWERS_IN_SILENCE = 1.0
 _RECALL_TIMEOUT = 1.0
 #: Seconds to wait for pending ledger records before closing or reading the ledger.
 _JOURNAL_TIMEOUT = 2.0
+_DELETED = (
+    "A queue or one of its delay queues is missing and is declared again. If it was deleted, its jobs are lost. "
+    "Check that no policy sets `expires` for it. queue=%s"
+)
 
 
 class Producer:
@@ -77,13 +85,21 @@ class Producer:
         self._window_bytes = 0
         self._splits_levels = False
         self._background = BackgroundTasks()
-        #: The largest body that the server takes, once it has said so.
-        self.body_bytes: int | None = None
+        self._connection: Connection | None = None
+        #: Ends when the server has read a publish, or when it has blocked the connection.
+        self._trial: asyncio.Task[None] | None = None
+        self._trial_news = asyncio.Event()
         self.link = Link(
             address, "publisher", on_open=self.on_open, on_lost=self._on_channel_closed, on_refused=self.on_refused
         )
         self._inbox = Inbox(self.link.waker(self._take_in))
         close_at_exit(self)  # before the link's own, which would not wait for the ledger
+
+    @property
+    def body_bytes(self) -> int | None:
+        """The largest body that the server takes, once it has said so."""
+        connection = self._connection
+        return None if connection is None else connection.size_limit
 
     def publish(self, batch: PublishBatch, timeout: float) -> None:
         """Publish a batch and wait until all of it is stored. Raises as `Broker.send` does."""
@@ -152,6 +168,13 @@ class Producer:
             else:
                 return
 
+    def check_storage(self, timeout: float) -> None:
+        """Raise `BrokerBusy` if the server blocks publishers, or another `BrokerError` if it does not answer."""
+        if self._alarm is None:
+            self.link.run(self._try_publish, timeout, "checking that it accepts messages")
+        if (alarm := self._alarm) is not None:
+            raise BrokerBusy(str(alarm))  # raising one object again and again would grow its traceback
+
     def flush_ledger(self) -> None:
         """Wait briefly until the ledger has the records written so far."""
         if self.link.is_alive and self.link.trouble is None and self._alarm is None:
@@ -163,7 +186,7 @@ class Producer:
     def close(self) -> None:
         """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
         self.flush_ledger()
-        self.link.close()
+        self.link.close(is_heard=self._alarm is None)
         closed = BrokerUnavailable(f"The connection to {self.link.location} was closed while publishing.")
         self._inbox.refuse(closed)
         for batch in tuple(self._batches.values()):  # the I/O thread has ended
@@ -171,6 +194,20 @@ class Producer:
             self._finish(batch)
 
     # The methods below run on the I/O thread.
+
+    async def _try_publish(self, connection: Connection) -> None:
+        """Publish, because the server reports an alarm only to connections that do."""
+        if self._trial is None or self._trial.done():
+            self._trial_news.clear()
+            self._trial = asyncio.create_task(self._run_trial(connection))
+        await self._trial_news.wait()
+        if self.link.trouble is not None:
+            raise self.link.trouble
+
+    async def _run_trial(self, connection: Connection) -> None:
+        with contextlib.suppress(exceptions.AMQPError):  # a refusal shows that the server reads
+            await try_publish(connection, self.topology.names.exchange)
+        self._trial_news.set()
 
     def _take_in(self) -> None:
         """Publish all batches in the inbox, in one write."""
@@ -184,11 +221,6 @@ class Producer:
 
     def _accept(self, batch: PublishBatch, on_over: Callable[[], object]) -> None:
         batch.on_over = on_over
-        largest = max(len(envelope.body) for envelope in batch.envelopes)
-        if self.body_bytes is not None and largest > self.body_bytes:  # it would close the shared channel
-            text = f"{self.link.location} accepts at most {self.body_bytes} bytes; a message has {largest}."
-            self._fail(batch, MessageTooLarge(text))
-            return
         self._batches[batch.nonce] = batch
         self.link.ask()
         self._advance(batch)
@@ -204,7 +236,7 @@ class Producer:
         """Open the confirm channel of a new connection, and send the waiting batches."""
         self.topology.forget()
         self._splits_levels = splits_levels(connection)
-        self.body_bytes = self._alarm = None
+        self._connection, self._alarm = connection, None
         self._abandoned = 0
         connection.watch_alarms(self._block, self._unblock)
         self._answers.on_open(connection)
@@ -232,10 +264,15 @@ class Producer:
         self._pump()
 
     def _advance(self, batch: PublishBatch) -> None:
-        """Queue a batch's unconfirmed messages for `_pump`, or declare its queues first."""
+        """Queue a batch's unconfirmed messages for `_pump`, or declare its queues and try its size first."""
         if self._publisher is None or batch.is_over:
             return  # `_open_channel` comes back to it
-        if not self.topology.has(batch.queues, batch.levels):
+        connection, largest = self._publisher.channel.connection, batch.largest_bytes
+        if (limit := connection.size_limit) is not None and largest > limit:
+            self._fail(batch, batch.too_large(self.link.location, limit))
+            return
+        # A refusal would close the shared channel, and its unconfirmed messages would be published twice.
+        if not (self.topology.has(batch.queues, batch.levels) and connection.knows_size(largest)):
             self._start_recovery(batch, 0.0)
             return
         todo = deque(batch.unstored())
@@ -300,6 +337,8 @@ class Producer:
                 return
             self.topology.forget(batch.queues)
             if self.topology.may_declare:
+                if not self._is_stale:
+                    _log.warning(_DELETED, ", ".join(sorted(batch.queues)))
                 # A channel that missed a quorum queue's deletion gets no confirms from a new queue of that name.
                 self._replace_channel()
         else:
@@ -345,6 +384,7 @@ class Producer:
             publisher = self._publisher
             if publisher is not None and not batch.is_over:
                 await self.topology.ensure(publisher.channel.connection, batch.queues, batch.levels)
+                await try_size(publisher.channel.connection, self.topology.names.exchange, batch.largest_bytes)
         except (exceptions.AMQPError, DibsError) as error:
             doing = f"declaring {', '.join(sorted(batch.queues))}"
             trouble = error if isinstance(error, DibsError) else errors.from_channel(error, self.link.location, doing)
@@ -365,8 +405,6 @@ class Producer:
             return
         text, code = errors.text_of(reason), errors.code_of(reason)
         limit = errors.size_limit_of(reason)
-        if limit is not None:
-            self.body_bytes = limit
         hit: set[PublishBatch] = set()
         for batch, index in publisher.abandon():
             envelope = batch.envelopes[index]
@@ -409,6 +447,7 @@ class Producer:
         self._alarm = BrokerBusy(
             f"{self.link.location} blocks publishing: it is {reason}. Publishing resumes once you free some."
         )
+        self._trial_news.set()
         self.journal.block()
 
     def _unblock(self) -> None:
