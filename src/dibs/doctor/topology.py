@@ -39,8 +39,10 @@ def check(scene: Scene) -> Iterator[Finding]:
             name="missing-levels",
             severity="problem",
             what=f"Delay queues or exchanges are missing: {', '.join(server.missing_levels)}.",
-            why="Delayed jobs that need them are dropped or never delivered.",
-            mend="restart the producers and workers: each declares them again with its first delayed job",
+            why="Delayed jobs and retries that waited in them are lost, and those that need them are not delivered. "
+            "A policy with `expires` deletes delay queues, because they have no consumers.",
+            mend="exclude the queues of dibs from such a policy, then restart the producers and workers: each "
+            "declares the delay queues again with its first delayed job",
         )
     if server.lost:
         yield Finding(

@@ -150,13 +150,18 @@ class Diagnosis:
     ) -> tuple[list[str], list[Difference]]:
         """Return the delay levels that are missing, and those with other arguments."""
         levels = [self._names.level(number) for number in range(LEVELS)]
-        is_whole = [
-            name in unavailable or (name in existing and await _has_exchange(connection, name)) for name in levels
-        ]
-        if not any(is_whole):
+        has_exchange = await ask_each(levels, partial(_has_exchange, connection))
+        is_whole = [name in unavailable or (name in existing and has_exchange[name]) for name in levels]
+        # An `expires` policy deletes the queues and leaves the exchanges.
+        begun = [number for number, name in enumerate(levels) if is_whole[number] or has_exchange[name]]
+        if not begun:
             return [], []
-        highest = max(number for number, found in enumerate(is_whole) if found)
-        missing = [name for name, found in zip(levels[:highest], is_whole, strict=False) if not found]
+        missing = [
+            name
+            for name, found in zip(levels[: begun[-1] + 1], is_whole, strict=False)
+            # A producer may have declared it since the survey.
+            if not (found or (has_exchange[name] and await exists(connection, name)))
+        ]
         ends = (self._names.due, self._names.lost)
         missing += [name for name in ends if not await _has_exchange(connection, name)]
         compared = await asyncio.gather(
