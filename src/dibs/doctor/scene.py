@@ -10,6 +10,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.gate import GateReport
 from dibs.client.schedule_report import describe
+from dibs.doctor.overdue import Overdue, find_overdue, waits_since
 from dibs.errors import AccessRefused, BrokerError
 from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
@@ -62,6 +63,8 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     waiting: list[JobInfo] = []
     #: Jobs that wait though a worker could run them, the oldest of each queue.
     stuck: list[JobInfo] = []
+    #: Jobs that have been ready for a long time and are in no queue.
+    overdue: list[Overdue] = []
     #: Jobs that died in the last two hours.
     dead: list[JobInfo] = []
     #: Jobs that were started in the last two hours.
@@ -123,7 +126,7 @@ def gather(
         may_declare=may_declare,
         has_gated_tasks=has_gated_tasks,
     )
-    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_schedules):
+    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_overdue, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
@@ -196,6 +199,23 @@ def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     )
 
 
+def _ask_overdue(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    """Compare the ledger with the queues, if all that can hold a job could be counted."""
+    server, facts = scene.facts.rabbitmq, scene.facts
+    if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
+        return scene
+    if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
+        return scene
+    # Of a queue that was not named and cannot be counted, it is unknown whether it is deleted or unavailable.
+    others = {queue for queue, _ in scene.backlog.counts}.difference(names)
+    counted = [queue.name for queue in broker.queues([*names, *others]) if queue.name in others] if others else []
+    names = [name for name in names if server.prefix + name not in server.unavailable] + counted
+    overdue = find_overdue(broker, names, scene.now)
+    empty = {each.queue for each in overdue if each.is_queue_empty}  # their workers are not to blame
+    stuck = [job for job in scene.stuck if job.queue not in empty]
+    return msgspec.structs.replace(scene, overdue=overdue, stuck=stuck)
+
+
 def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
     return broker.ledger.jobs(selection, limit=MOST_JOBS).jobs
 
@@ -214,11 +234,6 @@ def _find_stuck(scene: Scene, broker: Broker, waiting: Sequence[JobInfo]) -> lis
     workers = broker.ledger.workers()
     again = [broker.ledger.job(job.id) for job in oldest.values() if has_idle(workers, job.queue)]
     return [job for job in again if job is not None and job.status == "ready"]
-
-
-def waits_since(job: JobInfo) -> int:
-    """Return since when a job that is ready could have been started."""
-    return max(job.enqueued or 0, job.due or 0)
 
 
 def has_idle(workers: Sequence[WorkerInfo], queue: str) -> bool:
