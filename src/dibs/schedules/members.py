@@ -46,7 +46,7 @@ def up_since(record: Record, members: Iterable[Member], now: int) -> int:
 def reconcile(
     records: Iterable[Record], present: Collection[Member], now: int, *, absent: Collection[Member] = ()
 ) -> Iterator[Change]:
-    """Yield the changes that make the declared schedules follow the workers.
+    """Yield the changes that make the declared schedules follow the workers. A paused one never ends.
 
     Args:
         records: the stored schedules. Those that were added at run time may be left out.
@@ -71,7 +71,7 @@ def reconcile(
     for name, record in stored.items():
         if name not in awake and not record.is_asleep:
             yield Sleep(name, is_asleep=True)
-        if name not in wanted and any(record.queue in each.queues for each in present):
+        if name not in wanted and not record.is_paused and any(record.queue in each.queues for each in present):
             consumers = [each for each in members if record.queue in each.queues]
             if not any(name in catalogs[each.declared] for each in consumers):
                 yield Remove(name)
