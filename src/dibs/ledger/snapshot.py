@@ -63,5 +63,5 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int = 0
     #: The worker is stopping and takes no more jobs.
     is_ending: bool = False
-    #: Why a part of the worker cannot start, by the part's name: "schedules" or "gate".
+    #: Why a part of the worker cannot start, by the part's name, such as "schedules" or "gate".
     errors: dict[str, str] = {}

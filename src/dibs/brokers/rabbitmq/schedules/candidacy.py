@@ -8,6 +8,7 @@ from collections.abc import Coroutine
 from contextlib import closing, suppress
 from typing import Any
 
+from msgspec.structs import replace
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
@@ -16,6 +17,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
+from dibs.brokers.rabbitmq.ledger.standstill import Standstill
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
@@ -36,6 +38,11 @@ _RENEW_EVERY = 15.0
 _STEP_TIMEOUT = 60.0
 #: Seconds that leaving may delay a worker's stop, and between two checks of a burst worker.
 _LEAVE_TIMEOUT, _BURST_POLL = 2.0, 0.02
+_CANNOT_START = (
+    "This worker's schedules cannot start, so it enqueues no ticks. They need a connection of their own, and the "
+    "permissions for schedules."
+)
+_NOT_DECLARED = "The schedules that this worker declares do not tick."
 
 
 class Candidacy:
@@ -48,7 +55,12 @@ class Candidacy:
         self._names = receiver.topology.names
         self._member = member
         self._token = ""
+        shown = {} if receiver.roll is None else receiver.roll.errors
+        self._standstill = Standstill("schedules", _CANNOT_START, shown, lambda: receiver.link.trouble is None)
+        self._oversize = Standstill("declared schedules", _NOT_DECLARED, shown, lambda: True)
+        self._has_joined = False
         self._link = Candidate(receiver.address, "schedules", self._serve)
+        self._link.post(self._watch)
 
     def close(self) -> None:
         """Leave. If the server does not answer, the owner notices the closed connection."""
@@ -58,6 +70,10 @@ class Candidacy:
                 self._link.run(lambda each: announce(each, self._names, Left(self._token)), _LEAVE_TIMEOUT, "leaving")
         self._link.close()
 
+    def _watch(self) -> None:
+        if not (self._has_joined or self.is_over):
+            self._standstill.watch(self._link)
+
     async def _serve(self, connection: Connection) -> None:
         if not self.is_over:
             try:
@@ -66,6 +82,10 @@ class Candidacy:
                 can_declare = errors.code_of(error) == errors.NOT_FOUND and self._receiver.topology.may_declare
                 self.is_over |= self._member.is_burst and not (can_declare or errors.is_down(error))
                 raise
+            finally:
+                if self._has_joined:
+                    self._has_joined = False
+                    self._watch()
             self.is_over |= self._member.is_burst
         if self.is_over:  # returning would reconnect
             await connection.ended.wait()
@@ -85,8 +105,10 @@ class Candidacy:
             ballots = _Ballots(outbox.channel, self._names)
             await topology.declare_member(outbox.channel, self._names, token)
             await subscribe(outbox.channel, topology.election_name(self._names), ballots.receive)
-            await announce(connection, self._names, Joined(token, self._member))
+            await self._join(connection, token)
             await ballots.cast()
+        self._has_joined = True
+        self._standstill.end()
         if not self._member.is_burst:
             await _first_of(ballots.received.wait(), ballots.keep_casting())
         async with asyncio.timeout(_STEP_TIMEOUT):
@@ -99,6 +121,23 @@ class Candidacy:
             _log.info("This worker now enqueues the ticks of schedules. worker=%s", receiver.worker)
             with closing(Tracker(log, receiver, outbox.topology)) as tracker:
                 await _first_of(Owner(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
+
+    async def _join(self, connection: Connection, token: str) -> None:
+        """Join without declarations if the server refuses their size, so that the other schedules still tick."""
+        try:
+            await announce(connection, self._names, Joined(token, self._member))
+        except exceptions.ChannelClosedByBroker as error:
+            if errors.size_limit_of(error) is None:
+                raise
+            self._oversize.report(
+                f"They are too large for the server: {errors.text_of(error)}. Raise its max_message_size, pass "
+                "smaller arguments, or store them with put(). Then restart the worker."
+            )
+            # A member that named its queues would end the schedules that it does not declare.
+            silent = replace(self._member, queues=(), declared=b"", catalog=b"")
+            await announce(connection, self._names, Joined(token, silent))
+        else:
+            self._oversize.end()
 
     async def _prepare(self, connection: Connection) -> None:
         """Declare the queues, and tell the workers that declare no schedule."""

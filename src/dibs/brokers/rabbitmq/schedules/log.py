@@ -10,12 +10,13 @@ import asyncio
 import logging
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 import msgspec
+from pika import exceptions
 
-from dibs.brokers.rabbitmq.amqp import codec
+from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, resolve
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
@@ -31,10 +32,14 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: A checkpoint follows so many events, or as many as there are schedules. A kilobyte counts as an event too.
 _CHECKPOINT_EVERY = 2000
-#: These keep every message under RabbitMQ's 16 MiB.
-_PART_BYTES, _ENTRY_EVENTS = 1_000_000, 500
+#: These keep every message under 128 KiB, because hosted servers allow little. Base64 adds a third to a part.
+_PART_BYTES, _ENTRY_BYTES, _ENTRY_EVENTS = 96_000, 128_000, 500
 #: How many messages from the end the search for a checkpoint starts.
 _FIRST_WINDOW = 64
+_NO_CHECKPOINT = (
+    "The log of schedules gets no checkpoint, so it opens ever more slowly and loses schedules when it is full. "
+    "Raise the server's max_message_size to 128 KiB or more. error=%s"
+)
 
 
 class _Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", array_like=True):
@@ -62,6 +67,7 @@ class ScheduleLog:
         self._names = names
         self._offset = 0
         self._since_checkpoint = 0
+        self._has_warned = False
         self._error: BaseException | None = None
         self._reader: StreamReader | None = None
         self._publisher: Publisher[str] | None = None
@@ -107,8 +113,7 @@ class ScheduleLog:
         """
         refusals = []
         async with self._appending:
-            for start in range(0, len(events), _ENTRY_EVENTS):
-                part = events[start : start + _ENTRY_EVENTS]
+            for part in _split(events):
                 refusals += await self._append(Entry(part, new_token(), owner, ledger_offset))
             if events and self._since_checkpoint > max(_CHECKPOINT_EVERY, len(self.state.records)):
                 await self._write_checkpoint()
@@ -180,7 +185,14 @@ class ScheduleLog:
         data, nonce = zlib.compress(msgspec.json.encode(self.state), 1), new_token()
         pieces = [data[start : start + _PART_BYTES] for start in range(0, len(data), _PART_BYTES)]
         parts = [_Checkpoint(nonce, self._offset, index, len(pieces), piece) for index, piece in enumerate(pieces)]
-        await publish(self.connection, [_envelope(self._names, part) for part in parts])
+        try:
+            await publish(self.connection, [_envelope(self._names, part) for part in parts])
+        except exceptions.ChannelClosedByBroker as error:
+            if errors.size_limit_of(error) is None:
+                raise
+            if not self._has_warned:
+                _log.warning(_NO_CHECKPOINT, errors.text_of(error))
+            self._has_warned = True
         self._since_checkpoint = 0
 
     def _on_answer(self, nonce: str, state: PublishState) -> None:
@@ -231,6 +243,19 @@ async def publish(connection: Connection, envelopes: Sequence[Envelope]) -> None
 async def announce(connection: Connection, names: Names, event: Event) -> None:
     """Append an event without reading the log."""
     await publish(connection, [_envelope(names, Entry([event]))])
+
+
+def _split(events: Sequence[Event]) -> Iterator[Sequence[Event]]:
+    """Yield the events in runs that each fit one entry."""
+    start = size = 0
+    for index, event in enumerate(events):
+        length = len(msgspec.json.encode(event)) + 1
+        if index > start and (size + length > _ENTRY_BYTES or index - start == _ENTRY_EVENTS):
+            yield events[start:index]
+            start, size = index, 0
+        size += length
+    if events:
+        yield events[start:]
 
 
 def _envelope(names: Names, entry: Entry | _Checkpoint) -> Envelope:
