@@ -143,7 +143,7 @@ def test_a_schedule_sleeps_without_a_worker_and_ends_without_its_code(stage):
 
 
 def test_a_running_worker_without_schedules_runs_one_that_is_added(stage):
-    worker, web = stage.app(), stage.app(tags="text")
+    worker, web = stage.app(tags="text"), stage.app(tags="text")
     web.on_enqueue(lambda headers: headers.update(tenant=7, none=None, nested={"list": [1.5, True]}))
     stage.start(worker)
     call = web.note.using(priority=7, expires=600, delay=45).prepare("hello")

@@ -64,12 +64,18 @@ class Stage:
         stack = self._stack.enter_context(ExitStack())
         consumer = stack.enter_context(closing(app.broker.consume(queues, limit=1)))
         consumer.show(snapshot(queues))
-        member = Member(started=now_ms(), queues=queues, declared=app.schedules._pack(), is_burst=is_burst)
+        declared, catalog = app.schedules._pack(), app.schedules._pack_catalog()
+        member = Member(started=now_ms(), queues=queues, declared=declared, catalog=catalog, is_burst=is_burst)
         stack.scheduler = stack.enter_context(closing(consumer.schedule(member)))
         stack.consumer = consumer
         self._schedulers.append(stack.scheduler)
-        stack.callback(self._schedulers.remove, stack.scheduler)
+        stack.callback(self.stop_ticking, stack)
         return stack
+
+    def stop_ticking(self, worker):
+        """Close only a worker's scheduler, as at the start of its grace period."""
+        self._schedulers = [each for each in self._schedulers if each is not worker.scheduler]
+        worker.scheduler.close()
 
     def until(self, condition):
         """Let the running schedulers work until the condition holds."""

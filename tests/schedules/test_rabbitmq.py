@@ -259,7 +259,7 @@ def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
 
 def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(stage, quick_search):
     app, other = stage.app(), stage.app(queue="other")
-    app.schedules.put("note", MINUTELY, app.note.prepare())
+    app.schedules.put("note", MINUTELY, app.note.using(queue="default").prepare())
     stage.tick(other, minutes=1)
     with stage.world.channel() as channel:
         channel.queue_delete(stage.world.stored("default"))
@@ -277,12 +277,13 @@ def test_a_full_queue_delays_only_its_own_ticks(stage, monkeypatch, caplog):
         channel.queue_declare(stage.world.stored("full"), durable=True, arguments=arguments)
     full, app = stage.app(queue="full"), stage.app()
     filler = full.note.enqueue()
-    full.schedules.put("full", OVERLAPPING, full.note.prepare())
+    full.schedules.put("full", OVERLAPPING, full.note.using(queue="full").prepare())
     app.schedules.put("note", OVERLAPPING, app.note.prepare())
     stage.start(app)
 
     stage.advance(minutes=1)
     until(lambda: "Ticks wait until their queue takes jobs" in caplog.text)
+    assert full.schedules.get("full").error.startswith("refused: ")
     stage.advance(minutes=1)
 
     assert stage.drain(app, 2) == [FIRST, SECOND]

@@ -6,15 +6,19 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.life import JobInfo
 from dibs.model.message import Message
 from dibs.schedules.changes import Change, Ended, Table, apply, summarize_error
+from dibs.schedules.crew import Crew
 from dibs.schedules.members import Member, reconcile, up_since
-from dibs.schedules.planning import plan
+from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record
+
+if TYPE_CHECKING:
+    import logging
 
 
 class ScheduleStore(Protocol):
@@ -64,27 +68,47 @@ class Jobs(Protocol):
 
 def follow_members(table: Table, records: Iterable[Record], members: Collection[Member], now: int) -> None:
     """Make the declared schedules follow the live workers."""
+    before: dict[str, Record | None] = {}
     for change in reconcile(records, members, now):
+        before.setdefault(change.name, table.get(change.name))
         try:
             apply(table, change)
         except UsageError as error:
             log_refusal(error)
+    log_standstills(before.values(), table)
 
 
 def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Member], now: int) -> None:
     """Decide the due ticks of these schedules, and enqueue their jobs."""
     found = jobs.find_jobs([job_id for record in due for job_id in record.unfinished()])
+    crew = Crew(members)
     for record in due:
         name = record.name
         for job_id in record.unfinished():  # cancelled, purged, or run by an older version
             if ended := ending_of(name, found[job_id]) if job_id in found else Ended(name, job_id, "gone", now):
                 apply(table, ended)
-        advance = plan(table.get(name) or record, now=now, up_since=up_since(record, members, now))
+            elif _is_stranded(found[job_id], record.definition, crew):
+                apply(table, release(name, job_id, found[job_id].queue))
+        advance = decide(table.get(name) or record, crew, now=now, up_since=up_since(record, members, now))
         for job in apply(table, advance):
             if (stored_id := jobs.enqueue(job)) is None:
                 apply(table, Ended(name, job.id, "skipped", now))
             elif stored_id != job.id and (current := table.get(name)):
                 table[name] = current.with_tick(job.id, other_id=stored_id)
+    log_standstills(due, table)
+
+
+def _is_stranded(job: JobInfo, definition: Definition, crew: Crew) -> bool:
+    if definition.overlap or job.status == "running":  # a worker that is stopping has left the crew
+        return False
+    return crew.is_stranded(crew.follow(definition), queue=job.queue, task=job.task)
+
+
+def release(name: str, job_id: str, queue: str) -> Ended:
+    """Log a stranded job, and return the change after which it holds no tick back. It stays in its queue."""
+    text = "no worker can run a schedule's job, so later ticks do not wait for it schedule=%r job=%r queue=%r"
+    _log().warning(text, name, job_id, queue)
+    return Ended(name, job_id, "gone", 0)
 
 
 def ending_of(name: str, job: JobInfo) -> Ended | None:
@@ -110,6 +134,25 @@ def check_overlap(definitions: Iterable[Definition]) -> None:
 
 def log_refusal(error: UsageError) -> None:
     """Log that a worker's declaration was refused."""
+    _log().error("a declared schedule does not run error=%s", error)
+
+
+def log_standstills(before: Iterable[Record | None], table: Table) -> None:
+    """Log each of these schedules that has just stopped ticking. The cause is stored, so one worker logs it once."""
+    for old in filter(None, before):
+        if (new := table.get(old.name)) is None:
+            if old.definition.is_declared:
+                _log().info("a schedule has ended, because no worker declares it schedule=%r", old.name)
+        elif new.is_asleep and old.is_active:
+            text = "a schedule sleeps, because no worker both declares it and consumes its queue schedule=%r queue=%r"
+            _log().warning(text, new.name, new.queue)
+        elif new.stall and new.stall != old.stall:
+            _log().warning("a schedule stands still schedule=%r error=%s", new.name, new.stall)
+        elif new.ticks[-1:] != old.ticks[-1:] and new.ticks and new.ticks[-1].status == "missed":
+            _log().warning("a schedule missed ticks while no worker ran it schedule=%r", new.name)
+
+
+def _log() -> logging.Logger:
     import logging  # noqa: PLC0415 -- keeps `import dibs` light
 
-    logging.getLogger("dibs.worker").error("a declared schedule does not run error=%s", error)
+    return logging.getLogger("dibs.worker")

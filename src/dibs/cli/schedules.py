@@ -46,7 +46,8 @@ that no worker has stored yet, and reports arguments that no longer fit.
 _EPILOG = """\
 statuses:
   overdue  a tick was not enqueued within ten seconds
-  failing  the last job failed, or the rule or the arguments are invalid
+  failing  it keeps skipping, its last job failed or cannot run, or the rule or
+           the arguments are invalid; the error says which
   asleep   no worker both declares the schedule and consumes its queue
   paused   there are no ticks until it is resumed
   active   none of these
@@ -54,7 +55,7 @@ statuses:
 ticks (besides waiting, running, done, dead and cancelled):
   skipped   the previous job was unfinished
   missed    no worker ran, and catch-up left out this tick
-  gone      the job was purged or moved
+  gone      the job was purged or moved, or a deployment left it without a worker
   enqueued  the outcome is unknown, because the URL has ledger=off
 
 JSON output (an array; times are in UTC):

@@ -5,15 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import Broker
 from dibs.brokers.schedules import ending_of
 from dibs.errors import BadArguments, BadOption, BadTask, BrokerError
 from dibs.functions.function import Unreadable
 from dibs.ledger.life import JobInfo
-from dibs.model.message import Message
+from dibs.model.message import Message, now_ms
 from dibs.schedules.changes import Ended, summarize_error
 from dibs.schedules.info import ScheduleInfo, TickInfo
 from dibs.schedules.records import Record, Tick, to_moment
+from dibs.schedules.status import status_of
 from dibs.task import AnyTask
 
 
@@ -23,7 +26,8 @@ def describe(broker: Broker | None, records: Sequence[Record], tasks: Mapping[st
         with suppress(BrokerError):
             jobs, is_exact = broker.ledger.find(ids), broker.capabilities.is_ledger_exact
             records = [_refresh(record, jobs, is_exact=is_exact) for record in records]
-    return [_describe(record, tasks) for record in records]
+    now, described = now_ms(), (_describe(record, tasks) for record in records)
+    return [replace(each, status=status_of(each, now)) for each in described]
 
 
 def _open_ids(record: Record) -> list[str]:
@@ -69,9 +73,15 @@ def _describe(record: Record, tasks: Mapping[str, AnyTask]) -> ScheduleInfo:
         created_at=to_moment(record.created),
         next_at=next_at,
         last_success_at=None if record.last_success is None else to_moment(record.last_success),
-        error=rule_error or record.job_error or _find_mismatch(template, tasks),
+        error=rule_error or _join_errors(record) or _find_mismatch(template, tasks),
         ticks=[_describe_tick(record.name, tick) for tick in reversed(record.ticks)],
     )
+
+
+def _join_errors(record: Record) -> str | None:
+    if record.stall and record.job_error:
+        return f"{record.stall} Last error: {record.job_error}"
+    return record.stall or record.job_error
 
 
 def _describe_tick(name: str, tick: Tick) -> TickInfo:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from msgspec.structs import replace
 
+from dibs.client.schedule_catalog import make_catalog, selection_of
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
@@ -18,7 +19,8 @@ from dibs.model.names import check_name
 from dibs.model.options import Options
 from dibs.process.threads import in_thread
 from dibs.schedules import changes
-from dibs.schedules.changes import Change, Ended, Pause, Put, Ran, Remove, Restore
+from dibs.schedules.catalog import Catalog, Origin, follow, pack_catalog, with_origin
+from dibs.schedules.changes import Change, Ended, Pause, Put, Ran, Remove, Restore, amend
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.members import pack
 from dibs.schedules.records import CALL_BYTES, NAME_BYTES, Definition, Record, time_after, times_of
@@ -28,7 +30,10 @@ from dibs.task import AnyTask
 
 class _App(Source, Protocol):
     _origins: Origins
+    _find_task: Callable[[str], AnyTask | None] | None
 
+    @property
+    def queue_names(self) -> frozenset[str]: ...
     @property
     def tasks(self) -> Mapping[str, AnyTask]: ...
     def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]: ...
@@ -66,7 +71,8 @@ class Schedules:
     def put(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Store a schedule at run time. Arguments and errors are those of `declare`.
 
-        Replacing a schedule keeps its pause and its last ticks, and its next time if the rule is the same.
+        Replacing a schedule keeps its pause and its last ticks, and its next time if the rule is the same. Each tick
+        uses the task's options in the workers' present code, except those that the call set with `using`.
         """
         definition = _define(name, rule, call, is_declared=False)
         if name in self._declared:
@@ -75,6 +81,8 @@ class Schedules:
         definition = _check_size(replace(definition, template=template))
         self._app._check_messages([template])  # noqa: SLF001
         self._app._create_default()  # noqa: SLF001
+        if task := self._app.tasks.get(template.task or ""):
+            definition = with_origin(definition, Origin(tuple(sorted(call._own)), selection_of(task)))  # noqa: SLF001
         self._change(Put(name, definition, now_ms()))
 
     def pause(self, name: str) -> None:
@@ -94,7 +102,9 @@ class Schedules:
             self._app._create_default()  # noqa: SLF001
         if not (records := self._read(name)):
             raise changes.unknown_error(name, self._declared)
-        definition, now = records[0].definition, now_ms()
+        definition, now = self._follow(records[0].definition), now_ms()
+        if definition != records[0].definition:  # so that workers look for the job in the right queue
+            self._change(amend(records[0], definition=definition))
         following = time_after(definition.rule(), now)
         distance = time_after(definition.rule(), following) - following
         message = definition.make_job(new_id(now), tick=now, distance=distance, now=now)
@@ -181,6 +191,17 @@ class Schedules:
         self._app._check_messages([definition.template for definition in definitions])  # noqa: SLF001
         return pack(definitions)
 
+    def _pack_catalog(self) -> bytes:
+        """Return the tasks' options for `Member.catalog`."""
+        return pack_catalog(self._catalog(self._app.tasks.values()))
+
+    def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
+        return make_catalog(tasks, self._app.queue_names, is_complete=self._app._find_task is None)  # noqa: SLF001
+
+    def _follow(self, definition: Definition) -> Definition:
+        task = self._app.tasks.get(definition.template.task or "")
+        return definition if task is None else follow(definition, self._catalog([task]))
+
     def _change(self, change: Change) -> None:
         first: list[Change] = []
         if define := self._declared.get(change.name):  # no worker may have stored it yet
@@ -201,6 +222,8 @@ class Schedules:
     def _describe(self, records: Sequence[Record]) -> list[ScheduleInfo]:
         from dibs.client.schedule_report import describe  # noqa: PLC0415 -- keeps `import dibs` light
 
+        catalog = self._catalog(filter(None, map(self._app.tasks.get, {each.task for each in records})))
+        records = [replace(each, definition=follow(each.definition, catalog)) for each in records]
         return describe(self._app.broker, records, self._app.tasks)
 
 

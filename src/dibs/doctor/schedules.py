@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.scene import Scene
 from dibs.doctor.workers import is_too_old, report_too_old
+from dibs.schedules import stalls
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_time, status_of
@@ -22,13 +23,20 @@ def check(scene: Scene) -> Iterator[Finding]:
             overdue[schedule.queue].append(schedule)
     for queue in sorted(overdue):
         yield _overdue(scene, queue, overdue[queue])
-    if failing := [each for each in enabled if each.error]:
+    failing: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
+    for schedule in enabled:
+        if schedule.error:
+            kind = schedule.error.partition(":")[0]
+            failing[kind if kind in stalls.KINDS else ""].append(schedule)
+    for kind, alike in sorted(failing.items()):
         yield Finding(
             name="schedule-failing",
             severity="warning",
-            what=f"{count(len(failing), 'failing schedule')}: {_names(failing)}.",
-            why=f"The error of {failing[0].name!r} is: {failing[0].error}",
-            mend=scene.command("schedules show", failing[0].name),
+            what=f"{count(len(alike), 'failing schedule')}: {_names(alike)}.",
+            why=f"The error of {alike[0].name!r} is: {alike[0].error}",
+            mend=scene.worker_command(alike[0].queue)
+            if kind == "unserved"
+            else scene.command("schedules show", alike[0].name),
         )
     if enabled:
         yield from report_too_old(scene.workers, "schedules", "They enqueue no ticks.")
@@ -41,6 +49,9 @@ def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Fin
         why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
     elif any(each.is_asleep for each in schedules):
         why = "No worker both declares them and consumes their queue. Remove those that are obsolete."
+    elif failing := next((each for each in schedules if each.error), None):
+        why = f"Workers run, but enqueue no ticks. The error of {failing.name!r} is: {failing.error}"
+        mend = scene.command("schedules show", failing.name)
     else:
         why = "Workers run, but enqueue no ticks. One may hang, lack a permission, or have a wrong clock."
         mend = "check the workers' logs and clocks, then restart them"

@@ -21,6 +21,8 @@ RETRIES = "dibs-retries"
 ON_DEAD = "dibs-on-dead"
 #: A schedule's job: the schedule's name, the tick in ms since 1970, and the ms until the following tick.
 SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distance"
+#: Which options of a schedule's stored call are its own. See `dibs.schedules.catalog.Origin`.
+ORIGIN = "dibs-origin"
 #: The names of the tags that the call set. The job still lacks the tags from its arguments.
 OWN_TAGS = "dibs-own-tags"
 

@@ -16,6 +16,7 @@ from dibs.errors import BadName, BadOption, UnknownSchedule
 from dibs.model.message import Message
 from dibs.model.raised import raised_in
 from dibs.schedules.records import MAX_SCHEDULES, Definition, Position, Record, Tick, TickStatus, tick_id
+from dibs.schedules.stalls import find_skipping
 from dibs.text.spelling import describe_unknown
 
 #: The number of ticks that a schedule remembers. As many older ones stay while their jobs are unfinished.
@@ -52,8 +53,9 @@ class Put(_Change, frozen=True, tag="put"):
         position = record.position
         if old.times != new.times:  # a tick that falls into a deployment must still run
             position = position.end_rule(old.times, self.at) if new.is_declared else position.skip_to(self.at)
-        error = record.job_error if old.template == new.template else None
-        return _revise(record, definition=new, position=position, job_error=error, is_asleep=False)
+        if old.template != new.template:
+            record = replace(record, job_error=None, obstacle=None)
+        return _revise(record, definition=new, position=position, is_asleep=False)
 
 
 class Restore(_Change, frozen=True, tag="restore"):
@@ -125,13 +127,22 @@ class Advance(_Change, frozen=True, tag="advance"):
     #: The others, each with the distance to the following tick.
     ticks: tuple[tuple[int, int], ...] = ()
     rule_error: str | None = None
+    # dibs 0.2 ignores the following fields in a log.
+    obstacle: str | None = None
+    #: Replaces the definition, after its task's options have changed.
+    definition: Definition | None = None
 
     def change(self, record: Record | None) -> Record | None:
         """Change nothing if the schedule has changed since the decision."""
         if record is None or record.revision != self.revision:
             return record
         ticks = _trim((*record.ticks, *self.dropped, *(Tick(time, "waiting") for time, _ in self.ticks)))
-        return _revise(record, position=self.position, wake=self.wake, ticks=ticks, rule_error=self.rule_error)
+        record = replace(record, definition=self.definition or record.definition, ticks=ticks, obstacle=self.obstacle)
+        if self.dropped and not self.ticks:
+            record = replace(record, skip_error=find_skipping(record) or record.skip_error)
+        elif record.definition.overlap and not any(tick.status == "skipped" for tick in ticks[-2:]):
+            record = replace(record, skip_error=None)  # the job that made it skip may never end
+        return _revise(record, position=self.position, wake=self.wake, rule_error=self.rule_error)
 
     def jobs(self, definition: Definition) -> list[Message]:
         """Return the jobs to enqueue."""
@@ -165,6 +176,12 @@ class Ended(_Change, frozen=True, tag="ended"):
         if record is None:
             return None
         record = record.with_tick(self.job_id, status=self.status)
+        if self.status == "skipped":
+            return replace(record, skip_error=find_skipping(record))
+        if self.status in {"running", "done", "dead"}:
+            record = replace(record, obstacle=None)
+        if self.status not in {"waiting", "running"}:
+            record = replace(record, skip_error=None)
         if self.status == "done":
             return replace(record, last_success=self.at, job_error=None)
         return replace(record, job_error=self.error or record.job_error)
@@ -190,6 +207,12 @@ def apply(table: Table, change: Change) -> list[Message]:
         check_count(change.name, len(table))
     table[change.name] = after
     return change.jobs(after.definition) if isinstance(change, Advance) else []
+
+
+def amend(record: Record, *, obstacle: str | None = None, definition: Definition | None = None) -> Advance:
+    """Return a change that decides no tick, and has no effect if the schedule has changed meanwhile."""
+    unchanged = Advance(record.name, record.revision, 0, record.position, record.wake, rule_error=record.rule_error)
+    return replace(unchanged, obstacle=obstacle or record.obstacle, definition=definition)
 
 
 def summarize_error(reason: str | None, error: str | None) -> str:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import datetime as dt
+from typing import Literal
 
 import msgspec
 
 from dibs.schedules.records import TickStatus
 from dibs.schedules.rules import Cron, Every
+
+ScheduleStatus = Literal["overdue", "failing", "asleep", "paused", "active"]
 
 
 class TickInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -15,7 +18,7 @@ class TickInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     #: The scheduled time, in UTC.
     at: dt.datetime
-    #: "waiting", "running", "done", "dead" or "cancelled" for its job, or "gone" if that was purged or moved.
+    #: "waiting", "running", "done", "dead" or "cancelled" for its job, or "gone" if purged, moved or stranded.
     #: "skipped" if the previous job was unfinished. "missed" for the last of the ticks that catch-up left out.
     #: "enqueued" with `ledger=off`, where outcomes are unknown.
     status: TickStatus
@@ -48,7 +51,9 @@ class ScheduleInfo(msgspec.Struct, frozen=True, kw_only=True):
     next_at: dt.datetime | None
     #: When one of its jobs was last done.
     last_success_at: dt.datetime | None
-    #: Why the schedule is failing: its last job failed, or its rule or its arguments are no longer valid.
+    #: Why the schedule is failing: it keeps skipping, its jobs fail or cannot run, or its rule or call is invalid.
     error: str | None
     #: The last ten ticks, and older ones with unfinished jobs. Newest first.
     ticks: list[TickInfo]
+    #: "paused", "overdue" (a tick is ten seconds late), "failing" (see `error`), "asleep" or "active".
+    status: ScheduleStatus = "active"

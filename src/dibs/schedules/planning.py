@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.schedules.changes import Advance
+from dibs.schedules.crew import Crew
 from dibs.schedules.records import Position, Record, Tick, time_after
 from dibs.schedules.rules import Cron, Every
 
@@ -17,6 +18,13 @@ CATCH_UP = {"none": 0, "last": 1, "all": 100}
 _GRACE = 60_000
 #: Ms before a rule that could not be evaluated is tried again.
 _RETRY = 60_000
+
+
+def decide(record: Record, crew: Crew, *, now: int, up_since: int) -> Advance:
+    """Plan the ticks with the task's present options, and note if no worker can run their jobs."""
+    definition, advance = crew.follow(record.definition), plan(record, now=now, up_since=up_since)
+    obstacle = crew.find_obstacle(definition) if advance.ticks or advance.dropped else record.obstacle
+    return replace(advance, obstacle=obstacle, definition=None if definition == record.definition else definition)
 
 
 def plan(record: Record, *, now: int, up_since: int) -> Advance:

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import BadOption
-from dibs.model.headers import SCHEDULE, TICK, TICK_DISTANCE
+from dibs.model.headers import ORIGIN, SCHEDULE, TICK, TICK_DISTANCE
 from dibs.model.message import Message
 from dibs.schedules.rules import EPOCH, MILLISECOND, CatchUp, Cron, Every
 
@@ -50,10 +50,12 @@ class Definition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
     def make_job(self, job_id: str, *, tick: int, distance: int, now: int) -> Message:
         """Return the job of a tick whose delay has passed. `distance` is the time until the following tick."""
+        headers = {**self.template.headers, SCHEDULE: self.name, TICK: tick, TICK_DISTANCE: distance}
+        headers.pop(ORIGIN, None)
         return replace(
             self.template,
             id=job_id,
-            headers={**self.template.headers, SCHEDULE: self.name, TICK: tick, TICK_DISTANCE: distance},
+            headers=headers,
             enqueued=now,
             expires=None if self.expires is None else now + self.expires - self.delay,
         )
@@ -149,6 +151,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     job_error: str | None = None
     #: Why workers cannot evaluate the rule.
     rule_error: str | None = None
+    #: Why its last job cannot be enqueued or started.
+    obstacle: str | None = None
+    #: Why it keeps skipping its ticks.
+    skip_error: str | None = None
 
     @classmethod
     def new(cls, definition: Definition, now: int) -> Record:
@@ -162,6 +168,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
         return self.definition.name
 
     @property
+    def task(self) -> str:
+        """The task of its jobs."""
+        return self.definition.template.task or ""
+
+    @property
     def queue(self) -> str:
         """The queue of its jobs."""
         return self.definition.template.queue
@@ -170,6 +181,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     def is_active(self) -> bool:
         """Whether it ticks."""
         return not (self.is_paused or self.is_asleep)
+
+    @property
+    def stall(self) -> str | None:
+        """Why it stands still although it is active."""
+        return self.rule_error or self.obstacle or self.skip_error
 
     def is_due(self, now: int) -> bool:
         """Tell whether a worker must plan it now."""

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import datetime as dt
-from typing import Literal, get_args
+from typing import get_args
 
-from dibs.schedules.info import ScheduleInfo
+from dibs.schedules.info import ScheduleInfo, ScheduleStatus
 from dibs.schedules.records import to_moment, to_ms
 from dibs.schedules.rules import MILLISECOND, Cron
 
-ScheduleStatus = Literal["overdue", "failing", "asleep", "paused", "active"]
 STATUSES: tuple[ScheduleStatus, ...] = get_args(ScheduleStatus)
 
 #: Workers enqueue a tick within so many ms, even if 10,000 are due at once.

@@ -10,7 +10,8 @@ import msgspec
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
-from dibs.schedules.status import STATUSES, ScheduleStatus, status_of
+from dibs.schedules.info import ScheduleStatus
+from dibs.schedules.status import STATUSES, status_of
 
 _ROWS = 50
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Callable, Sequence
@@ -24,8 +23,6 @@ from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.schedules.changes import Ended
 
-_log = logging.getLogger("dibs.rabbitmq")
-
 #: The most unconfirmed jobs.
 _WINDOW = 2000
 #: Seconds before a failing queue is tried again.
@@ -45,8 +42,8 @@ class Outbox:
     def __init__(self, topology: Topology, *, has_ledger: bool, is_cluster: bool) -> None:
         self.topology = topology
         self.on_answers: Callable[[], None] = lambda: None
-        #: The queues that take no jobs, with the monotonic time of the next attempt.
-        self.failing: dict[str, float] = {}
+        #: The queues that take no jobs, with the monotonic time of the next attempt and the reason.
+        self.failing: dict[str, tuple[float, str]] = {}
         self._has_ledger = has_ledger
         #: Since when no node has crashed. In a cluster, this connection proves nothing about the other nodes.
         self._up_since = math.inf if is_cluster else now_ms()
@@ -106,7 +103,8 @@ class Outbox:
         unsent = [job.message for job in state.jobs.values() if job.message and job.stage == "unsent"]
         for queue in self.failing.keys() - {message.queue for message in unsent}:
             del self.failing[queue]
-        ready = [each for each in unsent if each.id not in self._in_flight and self.failing.get(each.queue, 0) <= now]
+        resting = {queue for queue, (until, _) in self.failing.items() if until > now}
+        ready = [each for each in unsent if each.id not in self._in_flight and each.queue not in resting]
         if ready := ready[: _WINDOW - len(self._in_flight)]:
             problems = await ask_each(set(map(_destination, ready)), self._check_queue)
             for message in ready:
@@ -160,9 +158,7 @@ class Outbox:
             self._answers.append((message, state))
 
     def _fail(self, queue: str, reason: str) -> None:
-        if queue not in self.failing:
-            _log.warning("Ticks wait until their queue takes jobs again. queue=%s error=%s", queue, reason)
-        self.failing[queue] = time.monotonic() + _RETRY
+        self.failing[queue] = time.monotonic() + _RETRY, reason
 
 
 def _destination(message: Message) -> str:

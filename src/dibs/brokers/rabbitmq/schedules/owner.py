@@ -15,10 +15,13 @@ from dibs.brokers.rabbitmq.schedules.outbox import Outbox
 from dibs.brokers.rabbitmq.schedules.state import Elected, Event, Left
 from dibs.brokers.rabbitmq.schedules.topology import member_name
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
-from dibs.brokers.schedules import log_refusal
+from dibs.brokers.schedules import log_refusal, log_standstills, release
 from dibs.model.message import now_ms
+from dibs.schedules import stalls
+from dibs.schedules.changes import Change, amend
+from dibs.schedules.crew import Crew
 from dibs.schedules.members import Member, reconcile, up_since
-from dibs.schedules.planning import plan
+from dibs.schedules.planning import decide
 from dibs.schedules.records import Record
 
 #: The longest sleep in seconds, after which the owner notices a jump of the clock.
@@ -44,12 +47,14 @@ class Owner:
         #: The monotonic time at which each missing worker was noticed.
         self._absent: dict[str, float] = {}
         self._next_ping = 0.0
+        #: The present and the absent workers.
+        self._crew = Crew(())
         #: No schedule is due while the clock is in this range, so an idle owner never scans them.
         self._idle_from, self._idle_until = 0, 0.0
         #: Due ticks wait for the next turn, or for the search for a job.
         self._is_behind = False
-        #: Due ticks wait for a failing queue.
-        self._is_blocked = False
+        #: The schedules whose due ticks wait for a failing queue, each with that queue.
+        self._blocked: dict[str, str] = {}
         log.on_record = self._narrow_idle_range
         outbox.on_answers = log.news.set
 
@@ -70,16 +75,50 @@ class Owner:
         await self._append([*self._outbox.take_events(self._state), *self._tracker.take_events()])
         await self._follow_members()
         if due := self._find_due(now_ms()):
-            offset, now, members = await self._tracker.offset(), now_ms(), self._present.values()
-            await self._append([plan(each, now=now, up_since=up_since(each, members, now)) for each in due], offset)
+            await self._release_stranded(due)
+            await self._decide([each.name for each in due])
         if self._state.owner == self._token:
             await self._outbox.send(self._state)
+            await self._note_refusals()
         if not (self._is_behind or self._outbox.is_busy or self._tracker.has_doubts):
             await self._append([Left(token) for token, member in self._present.items() if member.is_burst])
 
+    async def _release_stranded(self, due: Sequence[Record]) -> None:
+        jobs, crew = self._state.jobs, self._crew
+        suspects = [
+            job_id
+            for record in due
+            for job_id in (() if record.definition.overlap else record.unfinished())
+            if (job := jobs.get(job_id))
+            if crew.is_stranded(crew.follow(record.definition), queue=job.queue, task=job.task)
+        ]
+        stranded = await self._tracker.find_waiting(suspects)
+        await self._append([release(jobs[each].name, each, jobs[each].queue) for each in stranded])
+
+    async def _decide(self, names: Sequence[str]) -> None:
+        offset, now, members = await self._tracker.offset(), now_ms(), self._present.values()
+        due = [record for record in map(self._state.records.get, names) if record and record.is_due(now)]
+        decisions = [decide(each, self._crew, now=now, up_since=up_since(each, members, now)) for each in due]
+        await self._append(decisions, offset)
+
+    async def _note_refusals(self) -> None:
+        if not (failing := self._outbox.failing):
+            return
+        waiting = {job.name: job.queue for job in self._state.jobs.values() if job.stage == "unsent"} | self._blocked
+        texts = {
+            name: stalls.refused(queue, failing[queue][1]) for name, queue in waiting.items() if queue in failing
+        }
+        records = filter(None, map(self._state.records.get, texts))
+        await self._append(
+            [amend(each, obstacle=texts[each.name]) for each in records if each.obstacle != texts[each.name]]
+        )
+
     async def _append(self, events: Sequence[Event], ledger_offset: int = 0) -> None:
+        records = self._state.records
+        before = {event.name: records.get(event.name) for event in events if isinstance(event, Change)}
         for error in await self._log.append(events, owner=self._token, ledger_offset=ledger_offset):
             log_refusal(error)
+        log_standstills(before.values(), records)
 
     async def _follow_members(self) -> None:
         before = set(self._present), set(self._absent)
@@ -92,6 +131,7 @@ class Owner:
         self._absent = {token: since for token, since in self._absent.items() if token in members}
         self._present = {token: member for token, member in members.items() if token not in self._absent}
         if before != (set(self._present), set(self._absent)):
+            self._crew = Crew(members.values())
             records, absent = self._state.records.values(), [members[token] for token in self._absent]
             await self._append(list(reconcile(records, self._present.values(), now_ms(), absent=absent)))
 
@@ -113,16 +153,16 @@ class Owner:
 
     def _find_due(self, now: int) -> list[Record]:
         """Return the schedules to plan. Those that cannot get a job at the moment catch up later."""
-        if self._idle_from <= now < self._idle_until and not (self._is_behind or self._is_blocked):
+        if self._idle_from <= now < self._idle_until and not (self._is_behind or self._blocked):
             return []
         self._idle_from, self._idle_until = 0, math.inf
-        self._is_behind = self._is_blocked = False
+        self._is_behind, self._blocked, failing = False, {}, self._outbox.failing
         due = []
         for record in self._state.records.values():
             if not record.is_due(now):
                 self._narrow_idle_range(record)
-            elif record.queue in self._outbox.failing:
-                self._is_blocked = True
+            elif failing and (queue := self._crew.follow(record.definition).template.queue) in failing:
+                self._blocked[record.name] = queue
             elif self._tracker.is_searching(record):
                 self._is_behind = True
             else:

@@ -76,6 +76,8 @@ class Unfinished(msgspec.Struct, array_like=True, gc=False):
     #: Kept until it is stored.
     message: Message | None = None
     due: int = 0
+    #: None after a checkpoint of dibs 0.2.
+    task: str | None = None
 
 
 class State(msgspec.Struct):
@@ -112,11 +114,14 @@ class State(msgspec.Struct):
         name = change.name
         before = self._unfinished(name)
         for message in changes.apply(self.records, change):
-            self.jobs[message.id] = Unfinished(name, message.queue, ledger_offset, "unsent", message)
+            self.jobs[message.id] = Unfinished(
+                name, message.queue, ledger_offset, "unsent", message, task=message.task
+            )
         after = self._unfinished(name)
         for job_id in after:
             if job_id not in self.jobs:
-                self.jobs[job_id] = Unfinished(name, self.records[name].queue, ledger_offset)
+                record = self.records[name]
+                self.jobs[job_id] = Unfinished(name, record.queue, ledger_offset, task=record.task)
         for job_id in before:
             if job_id not in after and job_id in self.jobs and self.jobs[job_id].stage == "stored":
                 del self.jobs[job_id]

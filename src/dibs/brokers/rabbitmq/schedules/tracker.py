@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -137,6 +137,16 @@ class Tracker:
                 if missing or self._misses:
                     await self._count_misses({key: stages[key] for key in missing})
             await asyncio.sleep(_SEARCH_EVERY)
+
+    async def find_waiting(self, ids: Collection[str]) -> list[str]:
+        """Return those of these jobs that no worker holds, as far as all workers say so."""
+        if not ids or self._streams is None or (workers := await self._ask_workers(self._streams)) is None:
+            return []
+        executors = [(worker, executor) for worker in workers for executor in worker.executors]
+        held = {running.id for _, executor in executors for running in executor.running}
+        unsure = {queue for worker, each in executors if each.held > len(each.running) for queue in worker.queues}
+        jobs = self._state.jobs
+        return [each for each in ids if each in jobs and each not in held and jobs[each].queue not in unsure]
 
     def close(self) -> None:
         """Close the connections for questions to the workers."""

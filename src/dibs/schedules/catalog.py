@@ -1,0 +1,151 @@
+"""The options of an app's tasks as plain values, and how a stored call follows them.
+
+The supervisor runs no user code, so an executor sends it a catalog. Keys and tags depend on the arguments and need
+that code: outdated ones are removed here, and the executor that receives the job adds the present ones.
+"""
+
+from __future__ import annotations
+
+import functools
+import zlib
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.model.headers import ORIGIN, OWN_TAGS, TAGS
+from dibs.model.keys import KEYS, PRIVATE, Keys, read_keys
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
+from dibs.schedules.records import Definition
+
+#: The entries of `Origin.own` that are not names of options.
+_KEY, _TAG = "key", "tag="
+
+
+class Selection(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """What a task derives from the arguments of a call."""
+
+    tags: tuple[str, ...] = ()
+    #: Digests that change whenever equal arguments may get another key; "" without the option.
+    unique: str = ""
+    limit: str = ""
+
+
+class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The options that a producer gives to the jobs of a task. The executor applies the others itself."""
+
+    queue: str
+    priority: int = DEFAULT_PRIORITY
+    keep: float = DEFAULT_KEEP
+    #: In ms.
+    expires: int | None = None
+    is_private: bool = False
+    selection: Selection = Selection()
+    limit_name: str = ""
+    skips: bool = False
+
+
+class Catalog(msgspec.Struct, frozen=True, kw_only=True):
+    """The tasks of an app by name."""
+
+    tasks: dict[str, TaskEntry]
+    #: Every queue that the app names.
+    queues: frozenset[str]
+    #: False if `find_task` may load more.
+    is_complete: bool
+
+
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """Where the options of a stored call came from. It is a header, which dibs 0.2 keeps when it writes a record."""
+
+    #: See `Prepared._own`.
+    own: tuple[str, ...] = ()
+    #: The selection that gave the stored keys and tags.
+    selection: Selection = Selection()
+
+
+def pack_catalog(catalog: Catalog) -> bytes:
+    """Compress a catalog, because every worker stores its own."""
+    return zlib.compress(msgspec.json.encode(catalog, order="deterministic"))
+
+
+@functools.lru_cache(16)
+def unpack_catalog(packed: bytes) -> Catalog:
+    """Reverse `pack_catalog`."""
+    return msgspec.json.decode(zlib.decompress(packed), type=Catalog)
+
+
+def with_origin(definition: Definition, origin: Origin) -> Definition:
+    """Return the definition with this origin."""
+    headers = {**definition.template.headers, ORIGIN: msgspec.json.encode(origin).decode()}
+    return replace(definition, template=replace(definition.template, headers=headers))
+
+
+def follow(definition: Definition, catalog: Catalog) -> Definition:
+    """Return a stored call with its task's present options, except those that the call set itself."""
+    template = definition.template
+    if definition.is_declared or (task := catalog.tasks.get(template.task or "")) is None:
+        return definition
+    origin = _read_origin(template.headers.get(ORIGIN)) or _infer_origin(definition, task, catalog.queues)
+    headers = {name: value for name, value in template.headers.items() if name != KEYS}
+    if keys := _present_keys(read_keys(template.headers), origin, task):
+        headers[KEYS] = msgspec.to_builtins(keys)
+    if origin.selection.tags != task.selection.tags:
+        headers = _without_selected_tags(headers, origin, has_more=bool(task.selection.tags))
+    options = {name: getattr(task, name) for name in ("queue", "priority", "keep") if name not in origin.own}
+    followed = replace(
+        definition,
+        template=replace(template, headers=headers, is_private=task.is_private, **options),
+        expires=definition.expires if "expires" in origin.own else task.expires,
+    )
+    return with_origin(followed, Origin(origin.own, task.selection))
+
+
+def _read_origin(header: object) -> Origin | None:
+    try:
+        return msgspec.json.decode(header, type=Origin) if isinstance(header, str) else None
+    except msgspec.DecodeError:
+        return None
+
+
+def _infer_origin(definition: Definition, task: TaskEntry, queues: frozenset[str]) -> Origin:
+    """Decide for a call that dibs 0.2 stored: what differs from the task is its own, if this app could set it."""
+    template, keys = definition.template, read_keys(definition.template.headers) or Keys()
+    is_own = {
+        "queue": template.queue != task.queue and template.queue in queues,
+        "priority": template.priority != task.priority,
+        "keep": template.keep != task.keep,
+        "expires": definition.expires not in {None, task.expires},
+        _KEY: keys.unique_label.startswith("key=") or keys.unique_label == PRIVATE,
+    }
+    own = [name for name in is_own if is_own[name]]
+    own += [_TAG + name for name in template.tags if name not in task.selection.tags]
+    selection = task.selection
+    if task.selection.tags and not template.tags.keys() & set(selection.tags):
+        selection = replace(selection, tags=())
+    return Origin(tuple(own), selection if keys.limit == task.limit_name else replace(selection, limit=""))
+
+
+def _present_keys(keys: Keys | None, origin: Origin, task: TaskEntry) -> Keys | None:
+    """Return those of the stored keys that the task would still give."""
+    if keys is None:
+        return None
+    stored, present = origin.selection, task.selection
+    if _KEY in origin.own or (present.unique and stored.unique == present.unique):
+        keys = replace(keys, skips=task.skips, unique_label=PRIVATE if task.is_private else keys.unique_label)
+    else:
+        keys = replace(keys, unique="", unique_label="", skips=False)
+    if not present.limit or stored.limit != present.limit:
+        keys = replace(keys, limit="", by="", by_label="", running=1)
+    elif task.is_private and keys.by_label:
+        keys = replace(keys, by_label=PRIVATE)
+    return keys if keys.unique or keys.limit else None
+
+
+def _without_selected_tags(headers: dict[str, Any], origin: Origin, *, has_more: bool) -> dict[str, Any]:
+    own = [name.removeprefix(_TAG) for name in origin.own if name.startswith(_TAG)]
+    others = {name: value for name, value in headers.items() if name not in {TAGS, OWN_TAGS}}
+    if not own:
+        return others
+    tags = {name: text for name, text in headers.get(TAGS, {}).items() if name in own}
+    return others | {TAGS: tags} | ({OWN_TAGS: own} if has_more else {})

@@ -1,0 +1,48 @@
+"""What the running workers can do for a schedule: its task's present options, and whether its jobs can run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dibs.schedules import stalls
+from dibs.schedules.catalog import Catalog, follow, unpack_catalog
+from dibs.schedules.members import Member
+from dibs.schedules.records import Definition
+
+
+class Crew:
+    """The workers of one moment. A worker without a catalog may have any task, and one without queues any queue."""
+
+    def __init__(self, members: Iterable[Member]) -> None:
+        newest_first = sorted(members, key=lambda member: member.started)[::-1]
+        kinds = dict.fromkeys((member.catalog, member.queues) for member in newest_first)
+        self._kinds = [(unpack_catalog(packed) if packed else None, queues) for packed, queues in kinds]
+
+    def follow(self, definition: Definition) -> Definition:
+        """Apply the options of the newest worker that has the task. One that also consumes its queue comes first."""
+        task = definition.template.task or ""
+        knowing = [(catalog, queues) for catalog, queues in self._kinds if catalog and task in catalog.tasks]
+        running = [(catalog, queues) for catalog, queues in knowing if catalog.tasks[task].queue in queues]
+        return follow(definition, (running or knowing)[0][0]) if knowing else definition
+
+    def find_obstacle(self, definition: Definition) -> str | None:
+        """Return why no worker would run a job of this schedule."""
+        queue, task = definition.template.queue, definition.template.task or ""
+        if not (catalogs := self._consumers_of(queue)):
+            return stalls.unserved(queue)
+        if all(catalog and catalog.is_complete and task not in catalog.tasks for catalog in catalogs):
+            return stalls.unknown_task(task, queue)
+        return None
+
+    def is_stranded(self, definition: Definition, *, queue: str, task: str | None) -> bool:
+        """Tell whether a waiting job has a queue or a task that its schedule and all workers have left behind.
+
+        A job like the schedule's next one is never stranded: releasing it would pile up jobs that cannot run.
+        """
+        catalogs = self._consumers_of(queue)
+        if task not in {None, definition.template.task}:
+            return all(catalog and task not in catalog.tasks for catalog in catalogs)
+        return queue != definition.template.queue and not catalogs
+
+    def _consumers_of(self, queue: str) -> list[Catalog | None]:
+        return [catalog for catalog, queues in self._kinds if queue in queues or not queues]

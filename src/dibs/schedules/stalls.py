@@ -1,0 +1,46 @@
+"""Why a schedule stands still, in words. Each text begins with its kind, and stays the same while the cause lasts."""
+
+from __future__ import annotations
+
+import itertools
+
+from dibs.schedules.records import Record
+
+KINDS = ("skipping", "unserved", "unknown-task", "refused")
+
+#: A slow job may skip a few ticks. So many in a row, or skipping for so many ms, is a stall.
+_SKIPS, _SKIPPING_FOR = 5, 600_000
+
+
+def find_skipping(record: Record) -> str | None:
+    """Return why the schedule keeps skipping, if it does."""
+    skipped = list(itertools.takewhile(lambda tick: tick.status == "skipped", reversed(record.ticks)))
+    if not skipped:
+        return None
+    waiting = [tick for tick in record.ticks if tick.status == "waiting" and not record.definition.overlap]
+    if len(skipped) < _SKIPS and skipped[0].time - (waiting or skipped)[-1].time < _SKIPPING_FOR:
+        return None
+    if not waiting:
+        return "skipping: Every tick is merged into another job with the same unique key. End or cancel that job."
+    return (
+        f"skipping: Every tick is skipped, because job {waiting[-1].job_id(record.name)} has not ended. "
+        "Cancel it, give the task a timeout, or allow overlap."
+    )
+
+
+def unserved(queue: str) -> str:
+    """Return the text for a queue without a worker."""
+    return f"unserved: No running worker consumes queue {queue!r}. Start one, or store the call with another queue."
+
+
+def unknown_task(task: str, queue: str) -> str:
+    """Return the text for a task that was removed or renamed."""
+    return (
+        f"unknown-task: No worker of queue {queue!r} has task {task!r}. "
+        "Store the schedule again with the task's present name, or remove it."
+    )
+
+
+def refused(queue: str, reason: str) -> str:
+    """Return the text for a queue that takes no jobs."""
+    return f"refused: Ticks wait until their queue takes jobs again. Queue {queue!r}: {reason}"
