@@ -164,6 +164,20 @@ def test_ticks_that_keep_merging_into_another_job_are_reported(stage, caplog):
     until(lambda: len(warnings(caplog)) == 1)
 
 
+def test_a_declared_schedule_whose_queue_has_no_worker_is_stored_asleep_and_logged_once(stage, caplog):
+    old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
+    new.queue("default")
+    new.schedules.declare("added", MINUTELY, new.note.prepare())
+    stage.tick(old)
+
+    for _ in range(2):
+        stage.tick(new, queues=["default"], minutes=1)
+
+    listed = [(each.name, each.queue, each.is_asleep, each.ticks) for each in old.schedules]
+    assert listed == [("added", "reports", True, []), ("note", "reports", True, [])]
+    assert len([line for line in warnings(caplog) if "queue='reports'" in line]) == 2
+
+
 def test_a_pause_outlives_the_worker_that_declares_the_schedule(stage):
     declaring, other = stage.app(schedule=MINUTELY), stage.app()
     stage.tick(declaring)

@@ -31,6 +31,7 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
     assert overdue.what.endswith(" and 21 more.")
     assert (overdue.severity, overdue.mend) == ("problem", "dibs worker module:app -q mail")
     assert found(scene)["schedule-failing"].mend == "dibs schedules show broken"
+    assert found(scene)["schedule-asleep"].what == "1 schedule will not tick: 'shop.digest'."
     assert "logs" in beside_workers["schedule-overdue"].mend
     assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
 

@@ -75,7 +75,7 @@ def follow_members(table: Table, records: Iterable[Record], members: Collection[
             apply(table, change)
         except UsageError as error:
             log_refusal(error)
-    log_standstills(before.values(), table)
+    log_standstills(before, table)
 
 
 def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Member], now: int) -> None:
@@ -95,7 +95,7 @@ def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Me
                 apply(table, Ended(name, job.id, "skipped", now))
             elif stored_id != job.id and (current := table.get(name)):
                 table[name] = current.with_tick(job.id, other_id=stored_id)
-    log_standstills(due, table)
+    log_standstills({record.name: record for record in due}, table)
 
 
 def _is_stranded(job: JobInfo, definition: Definition, crew: Crew) -> bool:
@@ -137,19 +137,21 @@ def log_refusal(error: UsageError) -> None:
     _log().error("a declared schedule does not run error=%s", error)
 
 
-def log_standstills(before: Iterable[Record | None], table: Table) -> None:
+def log_standstills(before: Mapping[str, Record | None], table: Table) -> None:
     """Log each of these schedules that has just stopped ticking. The cause is stored, so one worker logs it once."""
-    for old in filter(None, before):
-        if (new := table.get(old.name)) is None:
-            if old.definition.is_declared:
-                _log().info("a schedule has ended, because no worker declares it schedule=%r", old.name)
-        elif new.is_asleep and old.is_active:
+    for name, old in before.items():
+        if (new := table.get(name)) is None:
+            if old is not None and old.definition.is_declared:
+                _log().info("a schedule has ended, because no worker declares it schedule=%r", name)
+        elif new.is_asleep and (old is None or old.is_active):
             text = "a schedule sleeps, because no worker both declares it and consumes its queue schedule=%r queue=%r"
-            _log().warning(text, new.name, new.queue)
+            _log().warning(text, name, new.queue)
+        elif old is None:
+            continue
         elif new.stall and new.stall != old.stall:
-            _log().warning("a schedule stands still schedule=%r error=%s", new.name, new.stall)
+            _log().warning("a schedule stands still schedule=%r error=%s", name, new.stall)
         elif new.ticks[-1:] != old.ticks[-1:] and new.ticks and new.ticks[-1].status == "missed":
-            _log().warning("a schedule missed ticks while no worker ran it schedule=%r", new.name)
+            _log().warning("a schedule missed ticks while no worker ran it schedule=%r", name)
 
 
 def _log() -> logging.Logger:

@@ -38,7 +38,7 @@ def selection_of(task: AnyTask) -> Selection:
         by_unique = _digest(task, "", option._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
-    return Selection(tuple(map(str, tags)), by_unique, by_limit)
+    return Selection(tuple(sorted(map(str, tags))), by_unique, by_limit)
 
 
 def _digest(task: AnyTask, name: str, selected: tuple[object, ...] | None) -> str:

@@ -23,6 +23,14 @@ def check(scene: Scene) -> Iterator[Finding]:
             overdue[schedule.queue].append(schedule)
     for queue in sorted(overdue):
         yield _overdue(scene, queue, overdue[queue])
+    if asleep := [each for each in enabled if each.is_asleep and status_of(each, scene.now) != "overdue"]:
+        yield Finding(
+            name="schedule-asleep",
+            severity="warning",
+            what=f"{count(len(asleep), 'schedule')} will not tick: {_names(asleep)}.",
+            why="No worker both declares them and consumes their queue. Remove those that are obsolete.",
+            mend=scene.worker_command(asleep[0].queue),
+        )
     failing: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
     for schedule in enabled:
         if schedule.error:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import msgspec
 
-from dibs.schedules.changes import Change, Put, Remove, Sleep
+from dibs.schedules.changes import Change, Put, Remove, Restore, Sleep
 from dibs.schedules.records import Definition, Record
 
 
@@ -57,24 +57,28 @@ def reconcile(
     members = sorted([*absent, *present], key=lambda member: member.started)
     catalogs = {packed: {each.name: each for each in unpack(packed)} for packed in {m.declared for m in members}}
 
-    def served_by(workers: Iterable[Member]) -> dict[str, Definition]:
+    def declared_by(workers: Iterable[Member], *, must_consume: bool = True) -> dict[str, Definition]:
         kinds = dict.fromkeys((each.declared, each.queues) for each in reversed(list(workers)))
         return {
             name: definition
             for packed, queues in reversed(kinds)
             for name, definition in catalogs[packed].items()
-            if definition.template.queue in queues
+            if definition.template.queue in queues or not must_consume
         }
 
-    wanted, awake = served_by(members), served_by(present)
+    wanted, awake = declared_by(members), declared_by(present)
+    declared = declared_by(members, must_consume=False)
     stored = {record.name: record for record in records if record.definition.is_declared}
     for name, record in stored.items():
         if name not in awake and not record.is_asleep:
             yield Sleep(name, is_asleep=True)
-        if name not in wanted and not record.is_paused and any(record.queue in each.queues for each in present):
-            consumers = [each for each in members if record.queue in each.queues]
-            if not any(name in catalogs[each.declared] for each in consumers):
-                yield Remove(name)
+        if name not in declared and not record.is_paused and any(record.queue in each.queues for each in present):
+            yield Remove(name)
+    for name, definition in declared.items():  # stored although it cannot tick, so that operators see it
+        if name not in wanted and name not in stored:
+            yield Restore(name, Record.new(definition, now))
+        elif name not in wanted and stored[name].definition != definition:
+            yield from (Put(name, definition, now), Sleep(name, is_asleep=True))
     for name in awake:
         if name not in stored or stored[name].is_asleep or stored[name].definition != wanted[name]:
             yield Put(name, wanted[name], now)

@@ -118,7 +118,7 @@ class Owner:
         before = {event.name: records.get(event.name) for event in events if isinstance(event, Change)}
         for error in await self._log.append(events, owner=self._token, ledger_offset=ledger_offset):
             log_refusal(error)
-        log_standstills(before.values(), records)
+        log_standstills(before, records)
 
     async def _follow_members(self) -> None:
         before = set(self._present), set(self._absent)
