@@ -67,11 +67,11 @@ def _to_number(value: Any) -> int | float | None:
 
 
 def _wrong_type(name: str, value: object, expected: str) -> BadOption:
-    advice = " Convert the text to a number first." if isinstance(value, str | bytes) else ""
+    advice = " Convert text to numbers first." if isinstance(value, str | bytes) else ""
     return BadOption(f"{_refusal(name, value, f'{expected}, not {type(value).__name__}')}{advice}")
 
 
 def _refusal(name: str, value: object, rule: str) -> BadOption:
     is_huge = isinstance(value, int) and value.bit_length() > 256  # Python refuses to print a very long integer
     shown = "…" if is_huge else f"{value!r:.80}"
-    return BadOption(f"{name}={shown}{')' * (name.count('(') - name.count(')'))}: must be {rule}.")
+    return BadOption(f"{name}={shown}{')' * name.partition('(')[2].isidentifier()}: must be {rule}.")
