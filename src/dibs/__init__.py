@@ -39,6 +39,7 @@ from dibs.errors import (
     UnknownTask,
     UsageError,
 )
+from dibs.header import Header
 from dibs.job import Job, Prepared
 from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.snapshot import WorkerInfo
@@ -93,6 +94,7 @@ __all__ = [
     "Done",
     "Every",
     "HandoverUncertain",
+    "Header",
     "Job",
     "JobCancelled",
     "JobExists",

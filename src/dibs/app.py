@@ -25,6 +25,7 @@ from dibs.execution.hooks import Around, Hooks, Send
 from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
 from dibs.functions.origins import Origins
+from dibs.header import Header
 from dibs.job import Job, Prepared, messages_of
 from dibs.ledger.life import Page
 from dibs.limit import Limit, Unique
@@ -39,7 +40,7 @@ from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.process.threads import in_thread
 from dibs.schedules.records import Definition
 from dibs.schedules.rules import Cron, Every
-from dibs.task import AnyTask, Task, TaskDecorator, make_task
+from dibs.task import AnyTask, Task, TaskDecorator, make_task, without_draft
 from dibs.text import habits, notices
 from dibs.text.commands import command
 
@@ -133,8 +134,8 @@ class Dibs:
         self,
         *,
         name: str | None = None,
-        tags: str | Sequence[str] = (),
-        unique: bool | str | Sequence[str] | Unique | None = None,
+        tags: str | Header | Sequence[str | Header] = (),
+        unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
         limit: Limit | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
@@ -144,8 +145,8 @@ class Dibs:
         function: Callable[..., Any] | None = None,
         *,
         name: str | None = None,
-        tags: str | Sequence[str] = (),
-        unique: bool | str | Sequence[str] | Unique | None = None,
+        tags: str | Header | Sequence[str | Header] = (),
+        unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
         limit: Limit | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
@@ -156,9 +157,9 @@ class Dibs:
 
         Args:
             name: the name by which workers find the task. Default: `module.function`.
-            tags: the parameter or parameters whose arguments become tags, as in `tags="order_id"`.
-            unique: the parameter or parameters that form a key, True for all, or a `Unique`. Per key, one job runs
-                and at most one waits.
+            tags: the parameters or `Header`s whose values become tags, as in `tags="order_id"`.
+            unique: the parameters or `Header`s that form a key, True for all parameters, `()` for none, or a
+                `Unique`. Per key, one job runs and at most one waits.
             limit: a `Limit` on the jobs that run at a time over all workers, or `limit.by("name")` for one per value.
             schedule: a `Cron` or an `Every` at which workers enqueue the task, without arguments. The schedule has
                 the task's name.
@@ -599,7 +600,9 @@ class Dibs:
         return Job.of(self._send(self._with_headers(messages)), self, is_ours=True)
 
     def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]:
-        return [self._hooks.add_headers(message) for message in messages] if self._hooks.on_enqueue else messages
+        if self._hooks.on_enqueue:
+            messages = [self._hooks.add_headers(message) for message in messages]
+        return [without_draft(message) if message.headers else message for message in messages]
 
     def _send(self, messages: Sequence[Message]) -> Sequence[Message]:
         if messages:

@@ -6,7 +6,11 @@ from collections.abc import Sequence
 from typing import Literal
 
 from dibs.errors import BadOption
+from dibs.header import Header
 from dibs.model.keys import check_limit_name, check_running
+
+#: The parameters and headers whose values form a key.
+Sources = tuple[str | Header, ...]
 
 
 class Limit:
@@ -25,7 +29,7 @@ class Limit:
     def __init__(self, name: str, *, running: int) -> None:
         self._name = check_limit_name(name)
         self._running = check_running(name, running)
-        self._parameters: tuple[str, ...] = ()
+        self._parameters: Sources = ()
 
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
@@ -42,8 +46,8 @@ class Limit:
         """The number in the code."""
         return self._running
 
-    def by(self, *parameters: str | Sequence[str]) -> Limit:
-        """Return this limit with a separate count for each value of these parameters.
+    def by(self, *parameters: str | Header | Sequence[str | Header]) -> Limit:
+        """Return this limit with a separate count for each value of these parameters or headers.
 
         Tasks share a count if their values are equal, whatever their parameters are called.
         """
@@ -57,7 +61,8 @@ class Unique:
     """Per key, one job of a task runs and at most one waits. `unique="name"` is short for `Unique(by="name")`.
 
     Args:
-        by: the parameter or parameters whose arguments are the key, or True for all.
+        by: the parameters or `Header`s whose values are the key. True means all parameters. `()` means none, so
+            that all calls of the task have one key.
         while_running: what a call does while a job of its key runs. "enqueue" adds one run that starts afterwards.
             "skip" adds nothing and returns the running job.
 
@@ -68,7 +73,10 @@ class Unique:
     __slots__ = ("_parameters", "_skips")
 
     def __init__(
-        self, by: str | Sequence[str] | Literal[True] = True, *, while_running: Literal["enqueue", "skip"] = "enqueue"
+        self,
+        by: str | Header | Sequence[str | Header] | Literal[True] = True,
+        *,
+        while_running: Literal["enqueue", "skip"] = "enqueue",
     ) -> None:
         if while_running not in ("enqueue", "skip"):
             raise BadOption(f'while_running={while_running!r:.40}: must be "enqueue" or "skip".')
@@ -77,11 +85,16 @@ class Unique:
 
     def __repr__(self) -> str:
         """Return the expression that declares this option."""
-        return f"Unique(by={self._parameters or True!r}, while_running={'skip' if self._skips else 'enqueue'!r})"
+        by = True if self._parameters is None else self._parameters
+        return f"Unique(by={by!r}, while_running={'skip' if self._skips else 'enqueue'!r})"
 
 
-def _check_names(option: str, given: object) -> tuple[str, ...]:
+def _check_names(option: str, given: object) -> Sources:
     names = tuple(given) if isinstance(given, tuple | list) else (given,)
-    if not names or not all(isinstance(name, str) for name in names):
-        raise BadOption(f"{option} takes the name of a parameter or a tuple of names, not {given!r:.80}.")
-    return tuple(map(str, names))
+    is_unique = option == "unique="
+    if not (names or is_unique) or not all(isinstance(name, str | Header) for name in names):
+        by_hand = " For a key of your own, call using(key=...)." if is_unique else ""
+        raise BadOption(
+            f"{option} takes the name of a parameter, a Header or a tuple of them, not {given!r:.80}.{by_hand}"
+        )
+    return tuple(name if isinstance(name, Header) else str(name) for name in names)

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, ov
 from msgspec.structs import replace
 
 from dibs.errors import BadOption
+from dibs.header import Header, name_of
 from dibs.job import Job, Prepared
 from dibs.model import codec
 from dibs.model.headers import MAX_TAGS, RETRIES, TAGS, TIMEOUT
+from dibs.model.keys import DRAFT
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy
@@ -69,6 +71,8 @@ class Task(Generic[P, C, R]):
         self.policy = policy
         self.signature = signature
         self._select_tags = select_tags
+        #: The names of the headers that become tags.
+        self._tag_headers: Sequence[str] = ()
         self._namespace = namespace
         #: None if the task is neither unique nor limited.
         self._key_rule: KeyRule | None = None
@@ -197,11 +201,26 @@ class Task(Generic[P, C, R]):
         message = self.options.fill(self._template, self.signature.encode(args, kwargs))
         if self._key_rule is not None:
             message = self._key_rule.apply(message, (args, kwargs))
+        if self._tag_headers:
+            from dibs.functions.key_parts import with_draft  # noqa: PLC0415 -- few tasks need it
+
+            message = with_draft(message, tags=[name for name in self._tag_headers if name not in self._tags])
         return self._tagged(message, args, kwargs) if self._select_tags or self._tags else message
 
     def _tagged(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         values = self._select_tags(args, kwargs) | self._tags if self._select_tags else self._tags
+        if self._tag_headers:
+            values = {name: message.headers.get(name) for name in self._tag_headers} | values
         return replace(message, headers={**message.headers, TAGS: make_tags(values)})
+
+
+def without_draft(message: Message) -> Message:
+    """Return a prepared call as it is stored, once its headers are complete. See `dibs.functions.key_parts`."""
+    if DRAFT not in message.headers:
+        return message
+    from dibs.functions.key_parts import finish_draft  # noqa: PLC0415 -- few tasks need it
+
+    return finish_draft(message)
 
 
 def _merge(option: str, earlier: dict[str, Any], given: object) -> dict[str, Any]:
@@ -231,7 +250,7 @@ def make_task(
     *,
     options: Options,
     policy: Policy,
-    tags: str | Sequence[str],
+    tags: str | Header | Sequence[str | Header],
     namespace: str,
     unique: object = None,
     limit: object = None,
@@ -249,12 +268,9 @@ def make_task(
     chosen = check_task_name(task_name(function) if name is None else name)
     kind: type[AnyTask] = CoroutineTask if is_async(function) else Task
     signature = Signature(function, chosen)
-    select_tags = signature.select("tags", tags) if tags else None
-    names = [tags] if isinstance(tags, str) else tags or ()
-    if len(names) > MAX_TAGS:
-        raise BadOption(f"Task {chosen} has {len(names)} tags; the limit is {MAX_TAGS}.")
-    for tag in names:
-        check_tag_name(tag)
+    names: list[Any] = list(tags) if isinstance(tags, list | tuple | set | frozenset) else [tags] if tags else []
+    select_tags = signature.select("tags", [tag for tag in names if not isinstance(tag, Header)]) if names else None
+    _check_tags(chosen, names)
     task = kind(
         function,
         name=chosen,
@@ -266,9 +282,19 @@ def make_task(
         enqueue=enqueue,
     )
     task._selections = (tuple(names), unique, limit)  # noqa: SLF001 -- of this module
+    task._tag_headers = [name_of(tag) for tag in names if isinstance(tag, Header)]  # noqa: SLF001
     if limit is not None or (unique is not None and unique is not False):
         task._key_rule = task._make_key_rule(unique, limit)  # noqa: SLF001 -- of this module
     return task
+
+
+def _check_tags(task: str, tags: Sequence[str | Header]) -> None:
+    if len(tags) > MAX_TAGS:
+        raise BadOption(f"Task {task} has {len(tags)} tags; the limit is {MAX_TAGS}.")
+    for tag in tags:
+        check_tag_name(name_of(tag))
+        if isinstance(tag, Header) and name_of(tag) in tags:
+            raise BadOption(f"Task {task}: {tag!r} and the parameter of that name would be the same tag. Keep one.")
 
 
 class TaskDecorator(Protocol):

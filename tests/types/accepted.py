@@ -14,14 +14,17 @@ from dibs import (
     DeadJob,
     Dibs,
     Done,
+    Header,
     Job,
     JobInfo,
+    Limit,
     Message,
     Prepared,
     Released,
     Retry,
     RetryIn,
     TaskOptions,
+    Unique,
 )
 
 app = Dibs("memory://")
@@ -103,6 +106,18 @@ def add_tenant(headers: dict[str, object]) -> None: ...
 
 @hooked.on_dead(queue="alerts")
 async def alert(dead: DeadJob) -> None: ...
+
+
+@hooked.task(
+    tags=Header("tenant"),
+    unique=("customer", Header("tenant")),
+    limit=Limit("api", running=1).by("customer", Header("tenant")),
+)
+def sync(customer: int) -> None: ...
+
+
+hooked.task(unique=Unique(by=Header("tenant")), tags=["order", Header("tenant")])
+hooked.task(unique=())
 
 
 @hooked.task(tags="order", retries=1)

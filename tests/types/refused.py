@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dibs import Dibs
+from dibs import Dibs, Header
 
 app = Dibs("memory://")
 
@@ -38,6 +38,8 @@ resize.enqueue("x").result(timeout="1")  # refused
 app.task(keep="1d")  # refused
 resize.using(private=True)  # refused
 app.job(7)  # refused
+app.task(unique=Header(7))  # refused
+app.task(name=Header("tenant"))  # refused
 app.task(timout=3)  # refused
 Dibs(defaults={"timout": 3})  # refused
 resize.using(retries=None)  # refused

@@ -8,7 +8,7 @@ import msgspec
 import pydantic
 import pytest
 
-from dibs import BadOption, Dibs, Limit, RetryIn, Unique
+from dibs import BadOption, Dibs, Header, Limit, RetryIn, Unique
 from dibs.model.keys import KEYS, read_keys
 
 API = Limit("api", running=2)
@@ -72,7 +72,14 @@ def test_a_limit_must_be_a_positive_integer(running):
         (lambda: Unique(while_running="drop"), '"skip"'),
         (lambda: register(unique="z"), "not a parameter"),
         (lambda: register(unique=""), "not a parameter"),
-        (lambda: register(unique=()), "name of a parameter"),
+        (lambda: API.by(()), "name of a parameter"),
+        (lambda: register(unique="a.id"), r"using\(key="),
+        (lambda: register(unique=lambda a: a.id), r"using\(key="),
+        (lambda: Header(""), "1 to 255 bytes"),
+        (lambda: Header("dibs-keys"), "1 to 255 bytes"),
+        (lambda: Header(7), "must be a str"),
+        (lambda: register(tags=Header("a b")), "Invalid tag name"),
+        (lambda: register(tags=("a", Header("a"))), "same tag"),
         (lambda: register(unique=1), "name of a parameter"),
         (lambda: register(unique={"a", "b"}), "tuple"),
         (lambda: register(limit=API.by("a", "z")), "not a parameter"),

@@ -16,11 +16,15 @@ from dibs.errors import BadOption
 from dibs.model.message import Message
 
 KEYS = "dibs-keys"
+#: Only in a prepared call. See `dibs.functions.key_parts`.
+DRAFT = "dibs-draft"
 #: The label of a private job's keys.
 PRIVATE = "private"
 #: In characters.
 MAX_LIMIT_NAME, MAX_LABEL = 200, 120
 MAX_RUNNING = 1_000_000_000
+#: The JSON of a key that is given by hand may be as large as the arguments, from which other keys are made.
+MAX_KEY_BYTES = 512 * 1024 * 1024
 #: The most queues in which one job waits. Its headers must fit one AMQP frame.
 _MAX_QUEUES = 100
 

@@ -1,0 +1,88 @@
+"""Turns the parts of a key into its digest and label, and reads the parts that are headers.
+
+`prepare` runs before the `on_enqueue` hooks. So a call whose keys or tags name a header carries a draft of them, from
+which the app computes them again after the hooks. The draft is removed before the job is stored.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.functions.normalizer import Normalizer
+from dibs.model.headers import TAGS
+from dibs.model.keys import DRAFT, MAX_LABEL, PRIVATE, Keys, read_keys, with_keys
+from dibs.model.message import Message
+from dibs.model.tags import make_tags
+
+#: The name and the JSON of each part. The JSON is None for a header, which is read from the message.
+Parts = list[tuple[str, str | None]]
+
+
+class KeyParts(msgspec.Struct, frozen=True):
+    """The parts of the keys of one call. None leaves a key as it is."""
+
+    namespace: str
+    task: str
+    is_private: bool
+    unique: Parts | None = None
+    by: Parts | None = None
+
+    @property
+    def has_headers(self) -> bool:
+        """Whether a key depends on a header."""
+        return any(text is None for parts in (self.unique, self.by) for _, text in parts or ())
+
+    def fill(self, keys: Keys, headers: dict[str, Any]) -> Keys:
+        """Return the keys with their digests and labels. `keys` must name the limit."""
+        if self.unique is not None:
+            digest, label = self._describe(self.task, self.unique, headers)
+            keys = replace(keys, unique=digest, unique_label=label)
+        if self.by is not None:
+            digest, label = self._describe(keys.limit, self.by, headers)
+            keys = replace(keys, by=digest, by_label=label if self.by else "")
+        return keys
+
+    def _describe(self, scope: str, parts: Parts, headers: dict[str, Any]) -> tuple[str, str]:
+        texts = [(name, text or to_json(Normalizer().convert(headers.get(name)))) for name, text in parts]
+        array = ",".join([to_json(self.namespace), to_json(scope), *(text for _, text in texts)])
+        label = PRIVATE if self.is_private else ", ".join(f"{name}={text}" for name, text in texts)
+        shown = label if len(label) <= MAX_LABEL else label[: MAX_LABEL - 1] + "…"
+        return hashlib.sha256(f"[{array}]".encode()).hexdigest()[:32], shown
+
+
+class _Draft(msgspec.Struct, frozen=True):
+    keys: KeyParts | None = None
+    #: The headers that become tags.
+    tags: list[str] = []
+
+
+def to_json(value: Any) -> str:
+    """Return the JSON of a normalized value."""
+    return msgspec.json.encode(value).decode()
+
+
+def with_draft(message: Message, **fields: KeyParts | list[str]) -> Message:
+    """Add `keys` or `tags` to a call's draft."""
+    return replace(
+        message, headers={**message.headers, DRAFT: {**message.headers.get(DRAFT, {}), **msgspec.to_builtins(fields)}}
+    )
+
+
+def finish_draft(message: Message) -> Message:
+    """Return a call without its draft, and with the keys and tags that its present headers give.
+
+    Raises:
+        BadArguments: a tag is over a limit.
+    """
+    headers = dict(message.headers)
+    draft = msgspec.convert(headers.pop(DRAFT), _Draft)
+    if draft.tags:
+        headers[TAGS] = make_tags(message.tags | {name: headers.get(name) for name in draft.tags})
+    message = replace(message, headers=headers)
+    if draft.keys is not None and (keys := read_keys(headers)) is not None:
+        return with_keys(message, draft.keys.fill(keys, headers))
+    return message

@@ -1,0 +1,51 @@
+"""Gives equal values one JSON form, in every process and every version of dibs, so that they can be keys."""
+
+from __future__ import annotations
+
+import dataclasses
+from contextlib import suppress
+from typing import Any, cast
+
+import msgspec
+
+from dibs.errors import BadArguments
+from dibs.model import codec
+
+
+class Normalizer:
+    """Converts a value to JSON values in which dictionaries and sets are sorted."""
+
+    def __init__(self) -> None:
+        self.has_set = False
+
+    def convert(self, value: Any) -> Any:
+        if type(value) in codec.SCALARS:
+            return int(value) if type(value) is float and value.is_integer() else value
+        if isinstance(value, set | frozenset):
+            self.has_set = True
+            return sorted(map(self.convert, value), key=msgspec.json.encode)
+        if isinstance(value, list | tuple):
+            return list(map(self.convert, value))
+        if isinstance(value, dict):
+            items = {str(self.convert(key)): item for key, item in value.items() if item is not msgspec.UNSET}
+            return {key: self.convert(items[key]) for key in sorted(items)}
+        if (fields := _fields(value)) is not None:
+            with suppress(BadArguments):  # only the model itself can encode one of its fields
+                return self.convert(fields)
+        return self.convert(codec.decode(codec.encode(value)))
+
+
+def _fields(value: Any) -> dict[str, Any] | None:
+    """Return the fields of a Struct, a dataclass, an attrs class or a pydantic model."""
+    if isinstance(value, type):
+        return None
+    if isinstance(value, msgspec.Struct):
+        config = value.__struct_config__
+        return msgspec.structs.asdict(value) | ({config.tag_field: config.tag} if config.tag_field else {})
+    if (
+        fields := dataclasses.fields(value)
+        if dataclasses.is_dataclass(value)
+        else getattr(value, "__attrs_attrs__", ())
+    ):
+        return {field.name: getattr(value, field.name, msgspec.UNSET) for field in fields}
+    return dict(cast("Any", value)) if hasattr(type(value), "model_fields") else None
