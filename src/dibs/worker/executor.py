@@ -44,6 +44,7 @@ class Executor:
         self.lifespan = Lifespan(*app.hooks)
         self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
         self._schedules = app.schedules._pack()  # noqa: SLF001
+        self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
         self._app = app
 
     @property
@@ -82,6 +83,7 @@ class Executor:
                 on_dead=app._hooks.on_dead,  # noqa: SLF001
                 hooks=app._hooks.names_in_worker(),  # noqa: SLF001
                 schedules=self._schedules,
+                catalog=self._catalog,
                 gating=app._gating,  # noqa: SLF001
             )
         )
