@@ -10,6 +10,7 @@ import pytest
 from dibs.brokers.contract import QueueInfo
 from dibs.doctor.diagnosis import diagnose
 from dibs.doctor.finding import count
+from dibs.doctor.overdue import compare
 from dibs.doctor.scene import Scene, gather
 from dibs.errors import BrokerBusy
 from dibs.ledger.life import Backlog, JobInfo
@@ -111,7 +112,9 @@ def test_a_clock_of_the_server_that_is_wrong_is_told(offset: float, expected: li
     ],
 )
 def test_delayed_jobs_that_did_not_come_are_told(job: JobInfo, queue: QueueInfo, expected: list[str]) -> None:
-    told = names(scene(waiting=[job], queues=[queue]))
+    missing = compare([job], queue, [], NOW)
+
+    told = names(scene(overdue=[missing] if missing else [], queues=[queue]))
 
     assert [name for name in told if name == "overdue"] == expected
 

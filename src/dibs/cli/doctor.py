@@ -86,7 +86,7 @@ findings on RabbitMQ:
   missing-levels      a delay queue or its exchange is missing
   other-level         a delay queue has unexpected arguments
   lost-jobs           delayed jobs found no queue and are in dibs.dead
-  overdue             delayed jobs are over a minute late
+  overdue             jobs have been due for over a minute and are in no queue
   limits-full         more unique and limited jobs wait than a worker can hold
   limits-unread       unique or limited jobs wait, and no worker reads them
   missing-rights      the user lacks a permission that a producer (problem) or
@@ -98,7 +98,8 @@ findings on RabbitMQ:
   consumer-timeout    the server's consumer timeout affects long jobs
   server-too-old      the server is older than 3.10
 
-The checks for stuck, overdue and crashed jobs cover the newest 1,000 jobs.
+The checks for stuck and crashed jobs cover the newest 1,000 jobs. The check
+for overdue jobs covers queues with fewer than 20,000 ready jobs.
 Policies and the server's clock come from the management API, at the AMQP port
 plus 10,000 and with the same login. Its data is up to ten seconds old.
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 
 from dibs.doctor.finding import Finding, count
-from dibs.doctor.scene import Scene, waits_since
+from dibs.doctor.overdue import waits_since
+from dibs.doctor.scene import Scene
 from dibs.text.commands import command
-
-#: A job that is not in its queue so many ms after its time is overdue.
-_LATE = 60_000
 
 
 def check(scene: Scene) -> Iterator[Finding]:
@@ -75,20 +72,17 @@ def _stuck(scene: Scene) -> Iterator[Finding]:
 
 
 def _overdue(scene: Scene) -> Iterator[Finding]:
-    """Look for delayed jobs that ought to be in their queue by now, where the queue itself has nothing."""
-    empty = {queue.name for queue in scene.queues if not queue.ready and queue.delayed is None}
-    late = [
-        job
-        for job in scene.waiting
-        if job.due is not None and job.due < scene.now - _LATE and job.queue in empty and job.status == "ready"
-        if not scene.may_be_gated(job)
-    ]
-    for queue, number in sorted(Counter(job.queue for job in late).items()):
+    for found in scene.overdue:
+        seconds = (scene.now - waits_since(found.oldest)) // 1000
+        example = f" Job {found.oldest.id} was due {seconds:,} s ago." if found.is_queue_empty else ""
         yield Finding(
             name="overdue",
-            severity="warning",
-            what=f"Queue {queue!r} is empty, but {count(number, 'delayed job')} should have arrived over a minute "
-            "ago.",
-            why="The jobs are stuck in a delay queue, or a worker holds them without reporting it.",
-            mend="check that the workers of this queue respond, and inspect the dibs.delay.* queues on the server",
+            severity="problem" if found.has_worker else "warning",
+            what=f"Queue {found.queue!r} lacks at least {count(found.count, 'job')} that should have been there for "
+            f"over a minute.{example}",
+            why="A policy (message-ttl, expires, max-length) or a deleted queue lost them, a cluster holds them back "
+            "since it lost its majority, or a consumer took them without reporting it.",
+            mend="after a cluster's outage, restart the node that stayed up; otherwise exclude the queues of dibs "
+            "from such policies, and enqueue the lost jobs again: "
+            + scene.command("jobs", q=found.queue, state="ready"),
         )
