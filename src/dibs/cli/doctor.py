@@ -45,6 +45,7 @@ findings on every broker:
   crashes             jobs crashed their executor, and are waiting or died in
                       the last two hours
   schedule-overdue    a tick was not enqueued within ten seconds
+  schedule-asleep     no worker both declares a schedule and consumes its queue
   schedule-failing    a schedule keeps skipping, its jobs fail or cannot run,
                       or its rule is invalid
   worker-incomplete   a worker's schedules or gate cannot start
@@ -173,6 +174,7 @@ def _examine(options: argparse.Namespace) -> Scene:
             url=options.url,
             may_declare=app.may_declare,
             has_gated_tasks=bool(app._gating.limits or app._gating.unique_tasks),  # noqa: SLF001
+            schedules=[define() for define in app._schedules.values()],  # noqa: SLF001
             is_deep=options.deep,
         )
     finally:

@@ -16,6 +16,7 @@ from dibs.ledger.life import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
 from dibs.schedules.info import ScheduleInfo
+from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
 
 #: So many jobs of a kind are looked at, the newest first.
@@ -53,6 +54,8 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     may_declare: bool = True
     #: Whether the app has unique or limited tasks.
     has_gated_tasks: bool = False
+    #: The schedules that the app declares.
+    declared: Sequence[Definition] = ()
     queues: list[QueueInfo] = []
     workers: list[WorkerInfo] = []
     gate: GateReport = GateReport(limits=[])
@@ -97,6 +100,7 @@ def gather(
     url: str | None = None,
     may_declare: bool = True,
     has_gated_tasks: bool = False,
+    schedules: Sequence[Definition] = (),
     is_deep: bool = False,
 ) -> Scene:
     """Look at everything.
@@ -109,6 +113,7 @@ def gather(
         app, url: as the user gave them, if at all.
         may_declare: whether the app makes queues by itself.
         has_gated_tasks: whether the app has unique or limited tasks.
+        schedules: that the app declares.
         is_deep: look for as long as it takes.
 
     Raises:
@@ -125,6 +130,7 @@ def gather(
         named=frozenset(queue.name for queue in queues),
         may_declare=may_declare,
         has_gated_tasks=has_gated_tasks,
+        declared=schedules,
     )
     for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_overdue, _ask_schedules):
         try:
@@ -160,6 +166,8 @@ def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
         facts = msgspec.structs.replace(scene.facts, not_asked=[*scene.facts.not_asked, f"schedules: {error}"])
         return msgspec.structs.replace(scene, facts=facts)
     has_ledger = scene.facts.has_jobs and scene.unread is None
+    stored = {record.name for record in records}
+    records += [Record.new(each, scene.now) for each in scene.declared if each.name not in stored]
     records.sort(key=lambda record: record.name)
     return msgspec.structs.replace(scene, schedules=describe(broker if has_ledger else None, records, {}))
 
