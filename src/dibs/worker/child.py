@@ -29,6 +29,7 @@ from dibs.worker.frames import (
     append,
     pack,
 )
+from dibs.worker.lifeline import Lifeline
 from dibs.worker.memory import resident_bytes
 from dibs.worker.orphans import find_group
 from dibs.worker.window import Window
@@ -55,6 +56,7 @@ class Child:
         self._permits, self._permit_writer = os.pipe()
         os.set_blocking(self._permits, False)
         os.set_blocking(self._permit_writer, False)
+        self._lifeline = Lifeline()
         try:
             # In a session of its own: Ctrl-C at the terminal is the supervisor's alone. -P: a file of the user's
             # named like a module of the standard library must not shadow it while the executor starts.
@@ -69,6 +71,7 @@ class Child:
             raise
         finally:
             theirs.close()
+        self._lifeline.tie(self.pid)
         self._inbox = FrameReader()
         self._outbox = bytearray()
         #: The supervisor waits until the socket takes more.
@@ -112,6 +115,8 @@ class Child:
         self.limited: dict[int, tuple[float, TimerStarted]] = {}
         #: Those of them that ignore that their time is over.
         self.overdue: set[int] = set()
+        #: The outcomes of runs that wait for their leftovers.
+        self.lingering: dict[int, Outcome] = {}
         #: What becomes of what it runs, where the supervisor itself killed it.
         self.verdicts: dict[int, Outcome] | None = None
         self.post(setup)
@@ -179,6 +184,10 @@ class Child:
         self.overdue.add(number)
         self.retire()
 
+    def mark_lingering(self, number: int, outcome: Outcome) -> None:
+        """Record the outcome of a run whose threads or processes are still running."""
+        self.lingering[number] = outcome
+
     def kill_with(self, verdicts: dict[int, Outcome]) -> None:
         """Kill it, with these outcomes for the runs that are at fault."""
         self.verdicts = verdicts
@@ -223,6 +232,8 @@ class Child:
             self.overdue.discard(number)
         if self.cancelled:
             self.cancelled.pop(number, None)
+        if self.lingering:
+            self.lingering.pop(number, None)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
         return delivery
@@ -337,12 +348,12 @@ class Child:
             os.killpg(self.pid, signal.SIGKILL)
         except ProcessLookupError:
             return  # not even a zombie is left
-        for pid, program in others.items():
+        for pid, member in others.items():
             log.warning(
                 "background process killed with its executor; to keep it, pass start_new_session=True "
                 "pid=%d program=%s executor=%d",
                 pid,
-                program,
+                member.program,
                 self.pid,
             )
 
@@ -366,10 +377,11 @@ class Child:
         return resident_bytes(self.pid)
 
     def close(self) -> None:
-        """Let go of the socket and the pipe."""
+        """Let go of the socket and the pipes."""
         self._socket.close()
         os.close(self._permits)
         os.close(self._permit_writer)
+        self._lifeline.close()
 
 
 class Death:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 import traceback
 from contextvars import copy_context
 from typing import Any, NoReturn
@@ -19,6 +20,7 @@ from dibs.worker.greenlets import find_gevent, has_green_threads
 from dibs.worker.importing import absolute_url
 from dibs.worker.isolation import Isolation
 from dibs.worker.joblog import listen
+from dibs.worker.leftovers import Leftovers
 from dibs.worker.line import SupervisorLine
 from dibs.worker.notes import Teller
 from dibs.worker.watch import FunctionWatch, Interrupter
@@ -32,10 +34,13 @@ _GREEN_THREADS = (
 class Executor:
     """What the ways to serve (`serving.py`, `looping.py`) have in common."""
 
-    def __init__(self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation) -> None:
+    def __init__(
+        self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers
+    ) -> None:
         self.line = line
         self.slots = setup.slots
         self.isolation = isolation
+        self.leftovers = leftovers
         self._logs_json = setup.logs_json
         #: The gevent module, if the slots are greenlets.
         self.gevent: Any = None
@@ -70,6 +75,7 @@ class Executor:
             if self.gevent is None and self.slots > 1 and not self.needs_loop:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
+        self.leftovers.trace_pools()
         listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
@@ -114,6 +120,9 @@ class Executor:
             watch.greenlet = self.gevent.getcurrent()
         self.isolation.running[watch] = call.message.task or "none"
         outcome = call.run(watch)
+        if watch.sent is not None:
+            for delay in self.leftovers.delays(watch, call.message.task or "none", number, outcome):
+                time.sleep(delay)
         self.isolation.end(watch)
         return outcome
 

@@ -155,6 +155,13 @@ class OverMemory(msgspec.Struct, frozen=True, tag=20, array_like=True):
     used_bytes: int
 
 
+class Lingering(msgspec.Struct, frozen=True, tag=21, array_like=True):
+    """From an executor: a run has returned, but its leftovers still run. The outcome counts if the executor dies."""
+
+    number: int
+    outcome: Outcome
+
+
 Frame = (
     Setup
     | Start
@@ -171,6 +178,7 @@ Frame = (
     | Said
     | Warned
     | OverMemory
+    | Lingering
 )
 
 

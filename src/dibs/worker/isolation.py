@@ -154,7 +154,7 @@ class Isolation:
                 self._changes[key] = earlier | ({watch: runs[watch]} if watch in runs else runs)
 
         for name in names:
-            setattr(module, name, _Traced(module, name, note))
+            setattr(module, name, _Announced(module, name, note))
 
     def _restore_directory(self, state: str) -> Findings:
         try:
@@ -226,24 +226,31 @@ class Isolation:
             vars(slot).update(_loop=self._loop if is_usable else None, _set_called=False)
 
 
-class _Traced:
-    """A function that announces its calls. Like a built-in, it can be pickled and does not bind as a method."""
+class Traced:
+    """Stands in for a built-in function. Like that, it can be pickled and does not bind as a method."""
 
-    def __init__(self, module: ModuleType, name: str, note: Callable[[Any], None]) -> None:
+    def __init__(self, module: ModuleType, name: str) -> None:
         self._function = getattr(module, name)
         self._name = name
-        self._note = note
         functools.update_wrapper(self, self._function, updated=())
         self.__module__ = module.__name__
         if self._function in os.supports_fd:
             os.supports_fd.add(self)
 
+    def __reduce__(self) -> str:
+        return self._name
+
+
+class _Announced(Traced):
+    """A function that announces its calls."""
+
+    def __init__(self, module: ModuleType, name: str, note: Callable[[Any], None]) -> None:
+        super().__init__(module, name)
+        self._note = note
+
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         self._note(args[0] if args else kwargs.get("signalnum"))
         return self._function(*args, **kwargs)
-
-    def __reduce__(self) -> str:
-        return self._name
 
 
 def _loop_slot() -> Any:

@@ -176,6 +176,10 @@ class _Loop:
                 return Cancelled()  # asked for before it began
             outcome = await call.arun(watch)
             await watch.absorb()
+            if watch.is_overdue or watch.is_cancelled:
+                for delay in self._executor.leftovers.delays(watch, call.message.task or "none", number, outcome):
+                    with suppress(asyncio.CancelledError):  # a time limit may follow a cancellation, or the reverse
+                        await asyncio.sleep(delay)
             return outcome
         finally:
             del self._coroutines[number]
@@ -198,11 +202,11 @@ class _CoroutineWatch(ExecutorWatch):
         self._loop = asyncio.get_running_loop()
         self._task = asyncio.current_task()
         self._timer = None if self._timeout is None else self._loop.call_later(self._timeout, self._expire)
-        self._is_overdue = False
+        self.is_overdue = False
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return that its time is over, if it is; else it cancelled itself, as nobody else cancels a run."""
-        if not self._is_overdue:
+        if not self.is_overdue:
             return error
         overtime = JobTimeout(overtime_text(self._timeout or 0.0))
         overtime.__cause__ = error  # shows where it was
@@ -226,7 +230,7 @@ class _CoroutineWatch(ExecutorWatch):
             self._timer.cancel()
 
     def _expire(self) -> None:
-        self._is_overdue = True
+        self.is_overdue = True
         if self._task is not None:
             self._task.cancel()
         self._timer = self._loop.call_later(TIMEOUT_PATIENCE, lambda: self._line.send(Overdue(self._number)))

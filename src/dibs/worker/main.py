@@ -19,6 +19,7 @@ from dibs.worker.executor import Executor
 from dibs.worker.frames import StartFailed
 from dibs.worker.importing import import_app
 from dibs.worker.isolation import Isolation
+from dibs.worker.leftovers import Leftovers
 from dibs.worker.line import SupervisorLine
 from dibs.worker.serving import serve
 from dibs.worker.streams import flush_each_line
@@ -55,10 +56,11 @@ def _load(line: SupervisorLine) -> Executor:
     setup = line.set_up()
     try:
         isolation = Isolation(setup.slots, line.warn)
+        leftovers = Leftovers(line)
         app = import_app(setup, line)
         for task in app.tasks.values():
             task.signature.resolve()
-        return Executor(line, app, setup, isolation)
+        return Executor(line, app, setup, isolation, leftovers)
     except DibsError as error:
         line.send(StartFailed(str(error)))
     except BaseException:  # noqa: BLE001 -- whatever the app's module raises, the supervisor must hear of it

@@ -3,23 +3,42 @@
 from __future__ import annotations
 
 import os
+import sys
+import time
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from dibs.text.logformat import one_line
 
 
-def find_group(leader: int) -> dict[int, str]:
-    """Return the program names of the other living processes in a process group, by pid. Empty without /proc."""
+class Member(NamedTuple):
+    """A process of a process group."""
+
+    program: str
+    parent: int
+    #: In clock ticks since the boot.
+    started: int
+
+
+def ticks_since_boot() -> int:
+    """Return the `Member.started` of a process that starts now."""
+    if sys.platform != "linux":
+        return 0
+    return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
+
+
+def find_group(leader: int) -> dict[int, Member]:
+    """Return the other living processes in a process group, by pid. Empty without /proc."""
     found = {}
     with suppress(OSError):
         for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 -- there may be thousands
             with suppress(OSError):  # it has ended meanwhile
                 if pid != leader and os.getpgid(pid) == leader:
                     head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(") ")
-                    if not tail.startswith("Z"):
-                        found[pid] = one_line(head.partition("(")[2])
+                    if (fields := tail.split()) and fields[0] != "Z":
+                        found[pid] = Member(one_line(head.partition("(")[2]), int(fields[1]), int(fields[19]))
     return found
 
 

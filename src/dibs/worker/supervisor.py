@@ -27,6 +27,7 @@ from dibs.worker.child import Child, Death
 from dibs.worker.frames import (
     Finished,
     Frame,
+    Lingering,
     Overdue,
     OverMemory,
     Ready,
@@ -37,6 +38,7 @@ from dibs.worker.frames import (
     Warned,
     Worn,
 )
+from dibs.worker.lifeline import allow_descriptors
 from dibs.worker.note_collector import NoteCollector
 from dibs.worker.options import WorkerOptions
 from dibs.worker.orphans import reap_orphans
@@ -224,6 +226,8 @@ class Supervisor:
                 self._collector.hear(child, number, note)
             case Overdue(number=number):
                 self._on_overdue(child, number)
+            case Lingering(number=number, outcome=outcome):
+                child.mark_lingering(number, outcome)
             case Worn():
                 child.wear_out("a thread was interrupted")
             case OverMemory(used_bytes=used):
@@ -355,6 +359,7 @@ class Supervisor:
 
     def _spawn(self) -> None:
         options = self._options
+        allow_descriptors(len(self._slots.children) + 1)
         setup = Setup(
             options.app,
             self._url,
@@ -391,7 +396,7 @@ class Supervisor:
         reap_orphans([child.pid for child in self._slots.children])
 
     def _bury(self, child: Child, death: Death) -> None:
-        self._read(child)  # what it said before it died counts
+        self._read_last(child)
         if child in self._selector.get_map():
             self._selector.unregister(child)
         self._leaving.pop(child, None)
@@ -418,6 +423,14 @@ class Supervisor:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure
             self._note_failed_start()
+
+    def _read_last(self, child: Child) -> None:
+        """Read a dead executor's last frames, and finish the runs whose leftovers have died with it."""
+        self._read(child)
+        if child.lingering and child.verdicts is not None:
+            child.retire()  # its death is not a failed start
+        for number, outcome in list(child.lingering.items()):
+            self._on_finished(child, number, outcome)
 
     def _note_failed_start(self) -> None:
         """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
@@ -486,7 +499,7 @@ class Supervisor:
         for child in busy:
             child.kill()
             child.reap(is_waiting=True)
-            self._read(child)  # what it said before that counts
+            self._read_last(child)
             self._recall(child)
             for number, delivery in child.running.items():
                 self._client.interrupt(delivery, child.run_of(number))
