@@ -30,6 +30,7 @@ from dibs.job import Job, Prepared, messages_of
 from dibs.ledger.life import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec, limits
+from dibs.model.amounts import FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
 from dibs.model.keys import read_keys
@@ -93,10 +94,10 @@ class Dibs:
     ) -> None:
         if namespace:
             check_queue_name(namespace)
-        if not 0 <= unknown_task_limit < math.inf:
-            raise BadOption(f"unknown_task_limit={unknown_task_limit}: must be 0 seconds or more.")
         self.namespace = namespace
-        self.unknown_task_limit = unknown_task_limit
+        self.unknown_task_limit = check_seconds(
+            "unknown_task_limit", unknown_task_limit, 0, FINITE, "0 seconds or more, and finite"
+        )
         self.may_declare = declare
         self._connection = LazyBroker(
             url, namespace=namespace, handover_timeout=handover_timeout, may_declare=declare
@@ -588,7 +589,7 @@ class Dibs:
         if listener := self._listeners.get(options.queue):
             kept = listener.options
             options = msgspec.structs.replace(options, keep=kept.keep, private=kept.private)
-        codec.check_headers(headers or {})
+        headers = codec.check_headers(headers or {})
         messages = [
             options.fill(options.make_template(content_type=content_type, headers=headers), data)
             for data, content_type in map(codec.encode_plain, bodies)

@@ -84,7 +84,7 @@ class Control:
         """
         selection, queue = select_dead(ids, filters), filters.get("queue")
         if limit is not None:
-            check_limit(limit)
+            limit = check_limit(limit)
         if after is not None:
             check_text("after", after)
             if queue is None:

@@ -18,7 +18,6 @@ from dibs.client.watch import LAG, Watcher
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
-    BadOption,
     BadTask,
     BrokerError,
     JobFailed,
@@ -29,7 +28,9 @@ from dibs.errors import (
     UsageError,
 )
 from dibs.ledger.life import Ending, JobInfo, Status
+from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
+from dibs.model.limits import check_batch
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.process.threads import in_thread
@@ -143,7 +144,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
             ResultPending: the wait timed out. It is a `TimeoutError`. Checking for a consumer adds up to a second.
             UnknownJob, BrokerError: see `status`.
         """
-        _check_timeout(timeout)
+        timeout = _check_timeout(timeout)
         if timeout == 0:
             return self._read(self._look())
         waiting = self._watch(timeout)
@@ -187,7 +188,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Wait as `result` does, without blocking the event loop or a thread."""
         import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
 
-        _check_timeout(timeout)
+        timeout = _check_timeout(timeout)
         if timeout == 0:
             return self._read(await in_thread(self._look))
         waiting, limit = _Waiting(lambda: self._watch(timeout)), asyncio.timeout(timeout)
@@ -355,7 +356,7 @@ def messages_of(prepared: Iterable[Prepared[Any]]) -> list[Message]:
         UsageError: one is something else: a task, or a job.
     """
     try:
-        return [call.message for call in prepared]
+        return [call.message for call in check_batch(prepared, "calls")]
     except AttributeError as error:
         if error.name != "message":
             raise  # `prepared` may be a generator, with errors of its own
@@ -375,9 +376,9 @@ def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:
     return waiting.done()
 
 
-def _check_timeout(timeout: float | None) -> None:
-    if timeout is not None and not (isinstance(timeout, (int, float)) and 0 <= timeout <= threading.TIMEOUT_MAX):
-        raise BadOption(f"timeout={timeout!r}: must be 0 seconds or more, or None to wait as long as it takes.")
+def _check_timeout(timeout: float | None) -> float | None:
+    rule = "0 seconds or more, up to 292 years, or None to wait as long as it takes"
+    return None if timeout is None else check_seconds("timeout", timeout, 0, threading.TIMEOUT_MAX, rule)
 
 
 class _Waiting:

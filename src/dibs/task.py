@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
@@ -18,7 +17,7 @@ from dibs.model.headers import MAX_TAGS, RETRIES, TAGS, TIMEOUT
 from dibs.model.keys import DRAFT
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
-from dibs.model.options import Options, Policy
+from dibs.model.options import Options, Policy, replace_checked
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
 from dibs.text import habits, notices
@@ -164,13 +163,13 @@ class Task(Generic[P, C, R]):
         changed: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         copied = object.__new__(type(self))
         copied.__dict__.update(self.__dict__)
-        copied.options = replace(self.options, **changed)
+        copied.options = replace_checked(self.options, **changed)
         if timeout is not _ABSENT:
-            copied.policy = replace(copied.policy, timeout=timeout)
-            copied._overrides = {**copied._overrides, TIMEOUT: float(timeout or 0)}
+            copied.policy = replace_checked(copied.policy, timeout=timeout)
+            copied._overrides = {**copied._overrides, TIMEOUT: float(copied.policy.timeout or 0)}
         if retries is not _ABSENT:
-            copied.policy = replace(copied.policy, retries=retries)
-            copied._overrides = {**copied._overrides, RETRIES: min(int(retries), sys.maxsize)}
+            copied.policy = replace_checked(copied.policy, retries=retries)
+            copied._overrides = {**copied._overrides, RETRIES: copied.policy.retries}
         if headers is not _ABSENT:
             copied._headers = codec.copy_job_headers(_merge("headers", self._headers, headers))
         if tags is not _ABSENT:

@@ -59,7 +59,7 @@ def ordered_set(*members):
 
 @pytest.mark.parametrize("running", [0, -1, 1.5, 2.0, float("nan"), True, "2", None, 10**30])
 def test_a_limit_must_be_a_positive_integer(running):
-    with pytest.raises(BadOption, match="must be an integer from 1"):
+    with pytest.raises(BadOption, match=f"must be an (integer from 1|int, not {type(running).__name__})"):
         Limit("api", running=running)
 
 

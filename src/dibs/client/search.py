@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import datetime as dt
+import math
 import time
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, cast
 
 import msgspec
 
 from dibs.errors import BadArguments, BadOption
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
+from dibs.model.amounts import check_integer, check_seconds
+from dibs.model.limits import check_batch
 from dibs.model.message import now_ms
+from dibs.model.numpy_scalars import from_numpy
 from dibs.model.selection import Selection, TagFilter
 from dibs.model.tags import check_tag_name, tag_text
 from dibs.schedules.records import to_ms
@@ -87,9 +91,9 @@ def find_jobs(
 ) -> Page:
     """Read the ledger until the page is full, no job is left or the time is over. None is an empty ledger."""
     selection = select_jobs(filters)
-    check_limit(limit)
-    if timeout is not None and not (isinstance(timeout, (int, float)) and timeout >= 0):
-        raise BadOption(f"timeout={timeout!r}: must be 0 seconds or more, or None for no limit.")
+    limit = check_limit(limit)
+    if timeout is not None:
+        timeout = check_seconds("timeout", timeout, 0, math.inf, "0 seconds or more, or None for no limit")
     if ledger is None:
         if after is not None:
             read_cursor(after)
@@ -105,10 +109,11 @@ def find_jobs(
             return msgspec.structs.replace(page, jobs=found)
 
 
-def check_limit(limit: object) -> None:
-    """Raise `BadOption` if this is not the size of a page."""
-    if type(limit) is not int or limit < 1:
-        raise BadOption(f"limit={limit!r}: must be a whole number, 1 or more.")
+def check_limit(limit: object) -> int:
+    """Return the size of a page, or raise `BadOption`."""
+    if isinstance(limit, bool):
+        raise BadOption(f"limit={limit}: must be an int, not bool.")
+    return check_integer("limit", limit, 1, math.inf, "a whole number, 1 or more")
 
 
 def check_text(name: str, value: object) -> str:
@@ -146,7 +151,8 @@ def _statuses(given: object) -> frozenset[Status] | None:
 
 
 def _several(given: object) -> list[Any]:
-    return list(given) if isinstance(given, Iterable) and not isinstance(given, (str, bytes, Mapping)) else [given]
+    is_several = isinstance(given, Iterable) and not isinstance(given, (str, bytes, Mapping))
+    return check_batch(cast("Iterable[Any]", given), "values") if is_several else [given]
 
 
 def _tags(given: object) -> tuple[TagFilter, ...]:
@@ -170,6 +176,7 @@ def _tag(name: str, value: object) -> TagFilter:
 
 def _time(name: str, given: object) -> int | None:
     """Return a `Moment` in ms since 1970."""
+    given = from_numpy(given)
     match given:
         case None:
             return None
@@ -179,6 +186,10 @@ def _time(name: str, given: object) -> int | None:
             return now_ms() - given // dt.timedelta(milliseconds=1)
         case int() | float() if not isinstance(given, bool) and 0 <= given < _TIMESTAMP:
             return now_ms() - int(given * 1000)
+    kind = (
+        "" if type(given) in (int, float) or isinstance(given, dt.datetime | dt.timedelta) else type(given).__name__
+    )
     raise BadOption(
-        f"{name}={given!r:.80}: must be a datetime with a time zone, or an age as seconds or a timedelta."
+        f"{name}={given!r:.80}: must be a datetime with a time zone, or an age as seconds or a timedelta"
+        + (f", not {kind}." if kind else ".")
     )

@@ -14,6 +14,7 @@ from dibs.embedded.monitor import Monitor
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
 from dibs.functions.origins import Origins
+from dibs.model.numpy_scalars import from_numpy
 
 
 class EmbeddedWorker:
@@ -35,9 +36,9 @@ class EmbeddedWorker:
         self._tasks = tasks
         self._is_sandboxed = is_sandboxed
         self._hook_names = hook_names
-        self._options = options
+        self._options = {name: from_numpy(value) for name, value in options.items()}
         self._monitor: Monitor | None = None
-        for name, value in options.items():
+        for name, value in self._options.items():
             try:
                 msgspec.json.encode(value)
             except TypeError:

@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import BadOption
+from dibs.model.amounts import check_integer
 from dibs.model.message import Message
 
 KEYS = "dibs-keys"
@@ -102,7 +103,8 @@ def check_limit_name(name: object) -> str:
 
 def check_running(name: str, running: object) -> int:
     """Return the number of a limit, or raise `BadOption`."""
-    if isinstance(running, int) and not isinstance(running, bool) and 1 <= running <= MAX_RUNNING:
-        return int(running)
-    advice = " To stop its jobs, pause their queue." if running == 0 else ""
-    raise BadOption(f"Limit {name!r}: running={running!r:.40} must be an integer from 1 to {MAX_RUNNING:,}.{advice}")
+    advice = ". To stop its jobs, pause their queue" if type(running) is int and running == 0 else ""
+    rule = f"an integer from 1 to {MAX_RUNNING:,}"
+    if isinstance(running, bool):
+        raise BadOption(f"Limit {name!r}: running={running}: must be {rule}, not bool.")
+    return check_integer(f"Limit {name!r}: running", running, 1, MAX_RUNNING, rule + advice)

@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from typing import Literal, get_args
 
 from dibs.errors import BadOption
+from dibs.model.amounts import FINITE, check_number
 
 CatchUp = Literal["last", "none", "all"]
 
@@ -175,14 +176,13 @@ class Every(Rule):
 
 
 def _make_interval(**units: float) -> dt.timedelta:
+    rule = "given in finite numbers"
+    units = {unit: check_number(f"Every({unit}", value, -FINITE, FINITE, rule) for unit, value in units.items()}
     try:
         interval = dt.timedelta(**units)
-    except (TypeError, ValueError, OverflowError):
+    except OverflowError:
         interval = None
     if interval is None or not _SHORTEST <= interval <= _LONGEST:
         given = ", ".join(f"{unit}={value!r}" for unit, value in units.items() if value != 0)
-        raise BadOption(
-            f"Every({given}): the interval must be given in numbers, from 1 second to 100 years. "
-            "Example: Every(minutes=5)"
-        )
+        raise BadOption(f"Every({given}): the interval must be from 1 second to 100 years. Example: Every(minutes=5)")
     return round(interval / MILLISECOND) * MILLISECOND  # times are stored in milliseconds

@@ -6,6 +6,7 @@ import datetime as dt
 import time
 
 from dibs.errors import BadOption
+from dibs.model.amounts import check_seconds
 
 #: In ms since 1970: the start of the year 9000, which leaves room for delays and ticks.
 _LATEST = 221_845_392_000_000
@@ -34,12 +35,10 @@ class Clock:
     def after(self, duration: object) -> int:
         """Stop the clock, and return the time after a duration. Raises `BadOption` for an invalid one."""
         now = self.stop()
-        seconds = duration.total_seconds() if isinstance(duration, dt.timedelta) else duration
-        if not isinstance(seconds, int | float) or not 0 <= seconds * 1000 <= _LATEST - now:
-            raise BadOption(
-                f"advance({duration!r}): must be seconds or a timedelta, 0 or more, and end before the year 9000. "
-                "To reach a datetime, write advance(moment - sandbox.now)."
-            )
+        if isinstance(duration, dt.datetime):
+            raise BadOption("advance() takes a duration. To reach a datetime, write advance(moment - sandbox.now).")
+        rule = "0 seconds or more, and end before the year 9000"
+        seconds = check_seconds("advance(duration", duration, 0, (_LATEST - now) / 1000, rule)
         return now + round(seconds * 1000)
 
 

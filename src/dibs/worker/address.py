@@ -15,6 +15,6 @@ def read_address(text: str) -> tuple[str, int]:
     """
     host, _, port = text.rpartition(":")
     host = host.removeprefix("[").removesuffix("]") if host.startswith("[") else host
-    if not (port.isascii() and port.isdigit() and int(port) < 65536) or (":" in host) != text.startswith("["):
+    if not (port.isascii() and port.isdigit() and float(port) < 65536) or (":" in host) != text.startswith("["):
         raise BadOption(f"--metrics {text}: must be a port or host:port, such as 9108, 0.0.0.0:9108 or [::]:9108.")
-    return host or _LOOPBACK, int(port)
+    return host or _LOOPBACK, int(float(port))
