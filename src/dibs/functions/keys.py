@@ -15,6 +15,7 @@ from dibs.functions.normalizer import Normalizer
 from dibs.header import Header, name_of
 from dibs.limit import Limit, Sources, Unique
 from dibs.model import codec
+from dibs.model.headers import SCHEDULE
 from dibs.model.keys import MAX_KEY_BYTES, Keys, read_keys, with_keys
 from dibs.model.message import Message
 
@@ -81,7 +82,11 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         keys = read_keys(message.headers) or Keys()
         if (keys.unique or self.select_unique is None) and (keys.limit or self.limit is None):
             return None
-        return self._add(message, replace(keys, is_late=True), self._find_parts(message, keys, decoded, decoded))
+        return self._add(
+            message,
+            replace(keys, is_late=SCHEDULE not in message.headers),
+            self._find_parts(message, keys, decoded, decoded),
+        )
 
     def _select(self, option: str, sources: Sources) -> Selector:
         """Return a selector in whose result each header stands for itself."""
