@@ -64,6 +64,7 @@ DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
     "pytest": ("dibs.pytest_plugin",),
+    "sqlalchemy": ("dibs.brokers.sqlite.savepoints",),
     **dict.fromkeys(("django", "asgiref"), ("dibs.django",)),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),

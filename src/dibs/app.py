@@ -7,7 +7,7 @@ import functools
 import math
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 
 import msgspec
 
@@ -46,6 +46,7 @@ from dibs.text import habits, notices
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
+    from dibs.client.deferred import Transactions
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.outcome import Outcome
@@ -80,6 +81,9 @@ class Dibs:
         BadOption: a value is invalid.
     """
 
+    #: Set by `dibs.django`, so that writes follow Django's transactions.
+    _transactions: Transactions | None = None
+
     @habits.explain_options
     def __init__(
         self,
@@ -107,7 +111,9 @@ class Dibs:
         self._interactive: set[str] = set()
         self._listeners: dict[str, Listener] = {}
         self._queues = Queues()
-        self._hooks = Hooks()
+        # `dibs.django` calls this method again if `settings.py` used the app before the settings were complete.
+        if is_new := not hasattr(self, "_hooks"):
+            self._hooks = Hooks()
         self._gating = Gating()
         self._header_warnings = HeaderWarnings()
         self._schedules: dict[str, Callable[[], Definition]] = {}
@@ -122,7 +128,8 @@ class Dibs:
         if find_task is not None:
             self._accept_hook(find_task, "the task's name")
             self._queues.add_tasks(options.queue)
-        APPS.add(self)
+        if is_new:
+            APPS.add(self)
 
     # Registering
 
@@ -449,6 +456,13 @@ class Dibs:
     @property
     def broker(self) -> Broker:
         """The broker, with this app's queues declared. It is created at first use."""
+        if self._transactions is not None and (transaction := self._transactions.current()) is not None:
+            from dibs.client.deferred import DeferredBroker  # noqa: PLC0415 -- keeps `import dibs` light
+
+            return cast("Broker", DeferredBroker(self._connection.broker, self._declared_broker, transaction))
+        return self._declared_broker()
+
+    def _declared_broker(self) -> Broker:
         broker = self._connection.broker
         if not self._queues.is_declared:
             self._queues.declare(broker)  # in each thread: waiting for another one could exceed the timeout
@@ -581,6 +595,11 @@ class Dibs:
     def close(self) -> None:
         """Close the broker's connections; the next use opens them again. Safe to call twice."""
         self._connection.close()
+
+    async def _in_thread(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Make a blocking call that must see the caller's transaction."""
+        call = functools.partial(function, *args, **kwargs)
+        return await (in_thread(call) if self._transactions is None else self._transactions.in_thread(call))
 
     def _send_all(
         self, bodies: Iterable[Any], options: Options, headers: Mapping[str, Any] | None = None

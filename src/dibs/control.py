@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from typing import Literal, Protocol, TypeVar, Unpack
+from typing import Literal, ParamSpec, Protocol, TypeVar, Unpack
 
 from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
 from dibs.client.connection import LazyBroker
@@ -17,6 +17,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -27,6 +28,7 @@ class _App(Protocol):
     def broker(self) -> Broker: ...
     @property
     def queue_names(self) -> frozenset[str]: ...
+    async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 class Control:
@@ -37,6 +39,7 @@ class Control:
 
     def __init__(self, app: _App) -> None:
         self._app = app
+        self._in_thread = app._in_thread  # noqa: SLF001
 
     def queues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Return the queues with their counts, sorted by name.
@@ -155,23 +158,23 @@ class Control:
 
     async def areplay(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Call `replay` without blocking the event loop."""
-        return await in_thread(self.replay, *ids, all=all, **filters)
+        return await self._in_thread(self.replay, *ids, all=all, **filters)
 
     async def adrop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Call `drop` without blocking the event loop."""
-        return await in_thread(self.drop, *ids, all=all, **filters)
+        return await self._in_thread(self.drop, *ids, all=all, **filters)
 
     async def apause(self, queue: str) -> None:
         """Call `pause` without blocking the event loop."""
-        await in_thread(self.pause, queue)
+        await self._in_thread(self.pause, queue)
 
     async def aresume(self, queue: str) -> None:
         """Call `resume` without blocking the event loop."""
-        await in_thread(self.resume, queue)
+        await self._in_thread(self.resume, queue)
 
     async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Call `purge` without blocking the event loop."""
-        return await in_thread(self.purge, queue, state)
+        return await self._in_thread(self.purge, queue, state)
 
     def _is_empty(self) -> bool:
         return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, assert_never
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, assert_never
 
 import msgspec
 
@@ -44,6 +44,8 @@ _PAUSE = 0.05
 #: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
 _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 
+P = ParamSpec("P")
+T = TypeVar("T")
 #: What its task returns.
 R_co = TypeVar("R_co", covariant=True)
 
@@ -63,6 +65,8 @@ class Source(Protocol):
             BadArguments, BadTask: it does not fit the annotation, or the annotation has no JSON form.
         """
         ...
+
+    async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 @habits.explain_attributes(habits.JOB_ATTRIBUTES)
@@ -182,7 +186,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
         """Call `cancel` without blocking the event loop."""
-        return await in_thread(self.cancel)
+        return await self._source._in_thread(self.cancel)  # noqa: SLF001
 
     async def aresult(self, timeout: float | None = None) -> R_co:
         """Wait as `result` does, without blocking the event loop or a thread."""

@@ -17,7 +17,6 @@ from dibs.model import codec
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import check_name
 from dibs.model.options import Options
-from dibs.process.threads import in_thread
 from dibs.schedules import changes
 from dibs.schedules.catalog import Catalog, Origin, follow, pack_catalog, with_origin
 from dibs.schedules.changes import Change, Ended, Pause, Put, Ran, Remove, Restore, amend
@@ -49,6 +48,7 @@ class Schedules:
 
     def __init__(self, app: _App, declared: dict[str, Callable[[], Definition]]) -> None:
         self._app = app
+        self._in_thread = app._in_thread  # noqa: SLF001
         self._declared = declared
 
     def declare(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
@@ -139,31 +139,31 @@ class Schedules:
 
     async def aput(self, name: str, rule: Cron | Every, call: Prepared[Any]) -> None:
         """Call `put` without blocking the event loop."""
-        await in_thread(self.put, name, rule, call)
+        await self._in_thread(self.put, name, rule, call)
 
     async def apause(self, name: str) -> None:
         """Call `pause` without blocking the event loop."""
-        await in_thread(self.pause, name)
+        await self._in_thread(self.pause, name)
 
     async def aresume(self, name: str) -> None:
         """Call `resume` without blocking the event loop."""
-        await in_thread(self.resume, name)
+        await self._in_thread(self.resume, name)
 
     async def arun(self, name: str) -> Job[Any]:
         """Call `run` without blocking the event loop."""
-        return await in_thread(self.run, name)
+        return await self._in_thread(self.run, name)
 
     async def aremove(self, name: str) -> None:
         """Call `remove` without blocking the event loop."""
-        await in_thread(self.remove, name)
+        await self._in_thread(self.remove, name)
 
     async def aget(self, name: str) -> ScheduleInfo | None:
         """Call `get` without blocking the event loop."""
-        return await in_thread(self.get, name)
+        return await self._in_thread(self.get, name)
 
     async def __aiter__(self) -> AsyncIterator[ScheduleInfo]:
         """Iterate without blocking the event loop."""
-        for schedule in await in_thread(self.__iter__):
+        for schedule in await self._in_thread(self.__iter__):
             yield schedule
 
     def _declare_task(self, task: AnyTask, rule: Cron | Every) -> None:
