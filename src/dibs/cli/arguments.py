@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.padding import has_padding, remove_padding
 from dibs.errors import UsageError
+from dibs.text.commands import url_setting
 from dibs.text.escaping import trimmed, visible
 from dibs.text.namespaces import describe_namespaces
 
@@ -123,7 +124,7 @@ def require_shared(url: str) -> None:
     if not parse(url).is_shared:
         raise UsageError(
             "memory:// exists only inside one process, so a command cannot reach it. "
-            "Name another broker with --url or DIBS_URL."
+            f"Name another broker with --url or {url_setting()}."
         )
 
 

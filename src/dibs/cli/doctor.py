@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, print_json, read_queue, require_shared
 from dibs.cli.padding import remove_padding
+from dibs.text.commands import url_setting
 from dibs.text.escaping import visible
 from dibs.version import VERSION
 
@@ -137,7 +138,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         _show(scene, findings)
         if any(":***@" in finding.mend for finding in findings):
-            print("\nReplace *** with the password, or set DIBS_URL and leave --url out.")
+            print(f"\nReplace *** with the password, or set {url_setting()} and leave --url out.")
     return _SICK if any(finding.severity == "problem" for finding in findings) else 0
 
 

@@ -9,7 +9,7 @@ from dibs.doctor.finding import Finding, count
 from dibs.doctor.scene import Scene
 from dibs.model.facts import FileFacts, StoreFacts
 from dibs.model.url import of_file
-from dibs.text.commands import shell
+from dibs.text.commands import shell, url_setting
 
 _MIB = 1024 * 1024
 #: Free space below which hand-overs are about to fail, and below which it is time to look.
@@ -50,7 +50,7 @@ def check(scene: Scene) -> Iterator[Finding]:
 def _mend(scene: Scene, store: StoreFacts) -> str:
     """Return what mends a file that is of no use as it is."""
     if store.is_missing:
-        return f"{scene.worker_command()}  # creates it; or set DIBS_URL to the right file"
+        return f"{scene.worker_command()}  # creates it; or set {url_setting()} to the right file"
     if store.is_damaged and not store.damage:
         return scene.command("doctor", deep=True) + "  # shows what is damaged and how to save the rest"
     return "fix this error"
@@ -88,7 +88,7 @@ def _schema(scene: Scene, store: StoreFacts) -> Iterator[Finding]:
             severity="problem",
             what=f"{store.path} has no dibs tables.",
             why="No job was ever enqueued there, so it may be the wrong file.",
-            mend=f"{scene.worker_command(url=shared)}  # creates them; or set DIBS_URL to the right file",
+            mend=f"{scene.worker_command(url=shared)}  # creates them; or set {url_setting()} to the right file",
         )
     elif store.schema < store.known_schema:
         yield Finding(

@@ -33,6 +33,7 @@ from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter
+from dibs.text.commands import command
 from dibs.text.spelling import nearest
 
 #: SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error text.
@@ -342,7 +343,7 @@ class SqliteBroker:
                 hidden = self._ownership.foreign_queues(connection)
                 names = tables.queues(connection, prefix=self._prefix, hidden=hidden)
                 close = " or ".join(map(repr, nearest(queue, names)))
-                advice = f"Did you mean {close}?" if close else "List the queues with: dibs queues"
+                advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")
         return stored
 

@@ -9,14 +9,17 @@ from pathlib import Path
 
 from dibs.brokers.sqlite.owner import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
+from dibs.text.commands import command, url_setting
 
 #: What happened and what to do, by SQLite's primary result code. The path is filled in.
 _TEXTS = {
-    sqlite3.SQLITE_NOTADB: "{path} is not an SQLite database. Name another file in DIBS_URL, or move this one away.",
+    sqlite3.SQLITE_NOTADB: (
+        "{path} is not an SQLite database. Name another file in {setting}, or move this one away."
+    ),
     sqlite3.SQLITE_CORRUPT: (
         "{path} is damaged ({error}). Stop all workers and producers, and copy the file with its -wal "
         "and -shm. Then move all three away and restore a backup, or get the command that recovers the "
-        "readable jobs from: dibs doctor --deep"
+        "readable jobs from: {doctor}"
     ),
     sqlite3.SQLITE_READONLY: (
         "{path} can't be written ({error}). dibs needs write access to the file, to the files beside it that begin "
@@ -102,7 +105,9 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return BrokerBusy(f"{path} is locked by another program ({error}): nothing was stored. Try again later.")
     if text := _TEXTS.get(code):
-        return StoreUnusable(text.format(path=path, error=error, name=name))
+        return StoreUnusable(
+            text.format(setting=url_setting(), doctor=command("doctor", deep=True), path=path, error=error, name=name)
+        )
     return StoreUnusable(f"{path} could not be used: {error} ({name}). It may have been changed by another program.")
 
 

@@ -30,6 +30,7 @@ from dibs.brokers.sqlite.owner import open_file
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, UnknownQueue
 from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms
+from dibs.text.commands import command
 
 
 class _Marked(rows.JobRow):
@@ -132,7 +133,8 @@ class SqliteSource:
         for name in names:
             if name not in infos:
                 raise UnknownQueue(
-                    f"There is no queue {name!r} in {self._open().store.path}. List the queues with: dibs queues"
+                    f"There is no queue {name!r} in {self._open().store.path}. "
+                    f"List the queues with: {command('queues')}"
                 )
         found: dict[str, dict[MoveState, int | None]] = {
             name: {"ready": info.ready, "delayed": info.delayed, "dead": info.dead} for name, info in infos.items()

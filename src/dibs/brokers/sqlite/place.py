@@ -10,6 +10,7 @@ from pathlib import Path
 from dibs.brokers.sqlite.errors import translated
 from dibs.brokers.sqlite.owner import make_database
 from dibs.errors import StoreUnusable
+from dibs.text.commands import url_setting
 
 #: STRICT tables; RETURNING is from 3.35.
 _OLDEST_SQLITE = (3, 37, 0)
@@ -33,14 +34,16 @@ def check_place(path: Path, *, may_create: bool) -> None:
         )
     check_reachable(path)
     if path.is_dir():
-        raise StoreUnusable(f"{path} is a directory. Name a file in DIBS_URL, such as sqlite:///{path}/dibs.db.")
+        raise StoreUnusable(
+            f"{path} is a directory. Name a file in {url_setting()}, such as sqlite:///{path}/dibs.db."
+        )
     if not path.parent.is_dir():
-        raise StoreUnusable(f"The directory {path.parent} does not exist. Create it, or correct DIBS_URL.")
+        raise StoreUnusable(f"The directory {path.parent} does not exist. Create it, or correct {url_setting()}.")
     if path.exists():
         return
     if not may_create:
         raise StoreUnusable(
-            f"There is no database {path}. Start a worker to create it, or set DIBS_URL to an existing file."
+            f"There is no database {path}. Start a worker to create it, or set {url_setting()} to an existing file."
         )
     with translated(path):
         make_database(Path(os.path.realpath(path)))

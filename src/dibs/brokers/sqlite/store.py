@@ -32,6 +32,7 @@ from dibs.brokers.sqlite.transactions import begin, roll_back
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
 from dibs.ledger import schema
 from dibs.ledger.schema import SCHEMA_VERSION
+from dibs.text.commands import url_setting
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
 
@@ -396,7 +397,7 @@ def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> 
     if found != SCHEMA_VERSION:
         raise StoreUnusable(
             f"{path} has schema version {found}; this dibs supports only version {SCHEMA_VERSION}. Use the "
-            "version of dibs that wrote the file, or name another file in DIBS_URL. Nothing was changed."
+            f"version of dibs that wrote the file, or name another file in {url_setting()}. Nothing was changed."
         )
 
 
@@ -406,7 +407,7 @@ def check_owner(connection: sqlite3.Connection | sqlite3.Cursor, path: Path, *, 
     if tables and not may_share and not has_tables(connection):
         raise StoreUnusable(
             f"{path} is another program's SQLite database: it has the tables {', '.join(tables[:5])}. Name "
-            "another file in DIBS_URL, or add ?share=1 to let dibs create its tables (dibs_…) in this one."
+            f"another file in {url_setting()}, or add ?share=1 to let dibs create its tables (dibs_…) in this one."
         )
 
 
