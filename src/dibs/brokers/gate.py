@@ -9,6 +9,7 @@
   `dibs.model.merging` has the rules for the job's times, for follow-ups and for headers that differ.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
+  A delivery says whether a live consumer declares its limit, so that the executor can replace an outdated one.
 """
 
 from __future__ import annotations

@@ -22,7 +22,9 @@ def check(scene: Scene) -> Iterator[Finding]:
                 name="limit-set-by-hand",
                 severity="note",
                 what=f"Limit {limit.name!r} is set to {limit.allowed} by hand.",
-                why="The number in the code has no effect until the limit is reset.",
+                why="The number in the code has no effect until the limit is reset."
+                if limit.declared is not None
+                else "No running worker declares it. The number applies again if the limit returns.",
                 mend=scene.command("limits reset", limit.name),
             )
 

@@ -1,12 +1,12 @@
 """The keys of a unique or limited job, as its message carries them in the header `dibs-keys`.
 
-A job with keys is a gated job. The header stays the same over retries, replays and moves. It contains digests of the
+A job with keys is a gated job. The keys stay the same over retries, replays and moves. They contain digests of the
 arguments, which can be guessed, so only the labels may be shown.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -51,6 +51,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     by_label: _Label = ""
     #: The limit's number in the producer's code. It counts only if no worker declares one and none is set by hand.
     running: Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)] = 1
+    #: No running worker declared the limit when the job was delivered.
+    is_undeclared: bool = False
     #: A worker added keys that the producer had not sent.
     is_late: bool = False
     #: The queues of all its calls, if they differ. A worker of any of them may take the job into that queue.
@@ -92,6 +94,14 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
 def with_keys(message: Message, keys: Keys) -> Message:
     """Return the message with these keys."""
     return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
+
+
+def mark_undeclared(message: Message, declared: Container[str]) -> Message:
+    """Return a job for delivery, with `Keys.is_undeclared` as it is now. `declared` has the workers' limits."""
+    keys = read_keys(message.headers)
+    if keys is None or not keys.limit or keys.is_undeclared == (keys.limit not in declared):
+        return message
+    return with_keys(message, replace(keys, is_undeclared=not keys.is_undeclared))
 
 
 def check_limit_name(name: object) -> str:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
-from dibs.model.keys import with_keys
+from dibs.model.keys import mark_undeclared, with_keys
 from dibs.model.merging import bring_forward
 from dibs.model.message import now_ms
 
@@ -81,6 +81,7 @@ def take(store: Store, queues: frozenset[str]) -> Iterator[Entry]:
     for entry in startable(store, queues):
         if entry.keys is not None and entry.message.queue not in queues:
             entry.message = replace(entry.message, queue=min(queues.intersection(entry.keys.queues)))
+        entry.message = mark_undeclared(entry.message, _declared(store))
         yield entry
 
 

@@ -11,6 +11,7 @@ from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
 from dibs.brokers.rabbitmq.gate.roster import Peer, Roster
 from dibs.brokers.waitlist import Ticket, Waitlist
+from dibs.model.keys import mark_undeclared
 
 #: About the most bytes of jobs that one step loads for its orders, and for its copies.
 STEP_BYTES = 8 * 1024 * 1024
@@ -84,8 +85,11 @@ class Dispatcher:
         return [ticket for queue in queues if (ticket := self._waitlist.peek(queue, now)) is not None]
 
     def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
-        keys = replace(job.keys, unique_label="", by_label="") if needs_keys else None  # every report repeats them
-        self._roster.assign(peer, Assignment(job.token, Hold(keys, job.message.returns), self._backlog.load(job)))
+        keys, message = None, self._backlog.load(job)
+        if needs_keys:
+            keys = replace(job.keys, unique_label="", by_label="", queues=())  # every report repeats them
+            message = mark_undeclared(message, self._roster.declared_limits)
+        self._roster.assign(peer, Assignment(job.token, Hold(keys, message.returns), message))
         self._budget -= job.size_bytes
 
 

@@ -69,6 +69,8 @@ class Choice(NamedTuple):
     seqs: dict[str, list[int]]
     #: The search stopped early, so the caller must ask again at once.
     is_cut: bool
+    #: The limits that running workers declare.
+    declared: Collection[str] = ()
 
 
 def next_times(connection: sqlite3.Connection, queue: str) -> list[int]:
@@ -113,7 +115,7 @@ def choose(
         connection.executemany(_MOVE, [(line, json.dumps(seqs)) for line, seqs in blocked.items()])
     for seqs in filter(None, (stale, *chosen.values())):
         unindex(connection, seqs)
-    return Choice(chosen, is_cut=passed >= _AT_ONCE)
+    return Choice(chosen, is_cut=passed >= _AT_ONCE, declared=lines.declared)
 
 
 def _advance_time(
@@ -140,7 +142,8 @@ class _Lines:
         self._connection = connection
         self._heads = [head for queue in queues for head in connection.execute(_HEADS, (queue,))]
         self._heads += [head for queue in rivals for head in connection.execute(_HEADS, (queue,)) if head[-1]]
-        self._numbers = numbers.current(connection, prefix) if self._heads else {}
+        self.declared, by_hand = numbers.read(connection, prefix) if self._heads else ({}, {})
+        self._numbers = self.declared | by_hand
         self._used = defaultdict[str, int](int)
         for (header,) in connection.execute(_HELD) if self._heads else ():
             for key in self._capacities(header):

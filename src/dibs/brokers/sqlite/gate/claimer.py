@@ -5,9 +5,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterable
 
+from msgspec.structs import replace
+
 from dibs.brokers.gate import Turns
 from dibs.brokers.sqlite import claims
 from dibs.brokers.sqlite.gate import choosing
+from dibs.model.keys import mark_undeclared
 from dibs.model.message import Delivery, now_ms
 
 #: How long an idle worker of another queue has to claim a key that was freed here.
@@ -77,4 +80,4 @@ class Claimer:
             got += claims.hold_parked(self._connection, seqs, queue=queue, name=name, receipt=receipt, now=now)
         self.has_more |= choice.is_cut
         self._is_flowing = len(got) == limit
-        return got
+        return [replace(each, message=mark_undeclared(each.message, choice.declared)) for each in got]
