@@ -24,7 +24,7 @@ from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.members import pack
 from dibs.schedules.records import CALL_BYTES, NAME_BYTES, Definition, Record, time_after, times_of
 from dibs.schedules.rules import Cron, Every
-from dibs.task import AnyTask
+from dibs.task import AnyTask, without_draft
 
 
 class _App(Source, Protocol):
@@ -257,7 +257,9 @@ def _define(name: str, rule: Cron | Every, call: object, *, is_declared: bool) -
         times=times_of(rule),
         catch_up=rule.catch_up,
         overlap=rule.overlap,
-        template=replace(call.message, id="", enqueued=None, due=None, expires=None),
+        template=replace(
+            without_draft(call.message) if is_declared else call.message, id="", enqueued=None, due=None, expires=None
+        ),
         delay=call.options.due(0) or 0,
         expires=call.options.deadline(0),
         is_declared=is_declared,

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, Unpack
 
-from dibs import BadOption, BadTask, Cron, Dibs, Every, Limit, TaskOptions, Unique
+from dibs import BadOption, BadTask, Cron, Dibs, Every, Header, Limit, TaskOptions, Unique
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -15,9 +15,9 @@ _MARK = "_dibs_options"
 
 def task_options(
     *,
-    tags: str | Sequence[str] | None = None,
+    tags: str | Header | Sequence[str | Header] | None = None,
     schedule: Cron | Every | None = None,
-    unique: bool | str | Sequence[str] | Unique | None = None,
+    unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
     limit: Limit | None = None,
     **options: Unpack[TaskOptions],
 ) -> Callable[[F], F]:

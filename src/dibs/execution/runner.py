@@ -14,6 +14,7 @@ from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
 from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.lazy import DecoratedBody
+from dibs.execution.outdated_limits import replace_outdated_limit
 from dibs.execution.run import Call
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
@@ -68,6 +69,8 @@ class Runner:
         try:
             args, kwargs = task.signature.decode(message.body)
             rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
+            if KEYS in message.headers and (freed := replace_outdated_limit(message, rule, (args, kwargs))):
+                return RetryIn(0.0, freed)
             if rule is not None and (keyed := rule.complete(message, (args, kwargs))) is not None:
                 return RetryIn(0.0, keyed)  # it must wait for the keys that its producer did not know
         except Unreadable as error:
