@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from dibs import BadOption, Cron, Every
+from dibs.schedules.records import _parse_rule
 
 MINUTE, DAY = timedelta(minutes=1), timedelta(days=1)
 CASES = [
@@ -133,6 +134,21 @@ def test_the_next_tick_is_in_utc_by_default(rule, start, expected):
         ("Cron('0 0 L * *')", "28-31"),
         ("Cron('0 0 ? * mon')", "* instead of ?"),
         ("Cron('0 17-9 * * *')", "write 17-23,0-9"),
+        ("Cron('0 22-6/2 * * *')", "write 22,0,2,4,6."),
+        ("Cron('0 0 * * fri-tue/2')", "write 5,7,2."),
+        ("Cron('0 3 * * * php artisan report')", "Leave out the command"),
+        ("Cron('0 3 * * * sh jobs/report a, b')", "Leave out the command"),
+        ("Cron('@daily root backup')", "Leave out the command"),
+        ("Cron('0 3 * * * # nightly')", "Leave out the comment"),
+        ("Cron('- cron: \"30 5 * * 1,3\"')", "without a key or quotes"),
+        ("Cron('\"*/5 * * * *\"')", "without a key or quotes"),
+        ("Cron('cron(0 10 ? * 2 *)')", "Sunday as 1"),
+        ("Cron('0 0 10 ? * 2')", "Sunday as 1"),
+        ("Cron('0 10 ? * 2')", "Sunday as 1"),
+        ("Cron('rate(5 minutes)')", "Every(minutes=5)"),
+        ("Cron('H 3 * * *')", "H is not supported"),
+        ("Cron('0,' * 10**6)", "the limit is 10,000"),
+        ("Cron('@daily', zone='PST')", "'America/Los_Angeles'"),
         ("Cron('0 9 * * monday')", "sun, mon"),
         ("Cron('*/0 * * * *')", "must be 1-60"),
         ("Cron('*/90 * * * *')", "Every(minutes=90)"),
@@ -168,6 +184,25 @@ def test_an_invalid_rule_is_explained(code, text):
 def test_an_unusable_moment_is_refused(rule, moment):
     with pytest.raises(BadOption, match="datetime"):
         rule.after(moment)
+
+
+@pytest.mark.parametrize(
+    ("field", "weekdays"),
+    [("0-0", {7}), ("sun-sun", {7}), ("7-0", {7}), ("fri-sun", {5, 6, 7}), ("0-7", set(range(1, 8)))],
+)
+def test_sunday_may_begin_and_end_a_range(field, weekdays):
+    times = ticks(Cron(f"0 3 * * {field}"), "2027-01-01T00:00Z", 7)
+
+    assert {datetime.fromisoformat(time).isoweekday() for time in times} == weekdays
+
+
+@pytest.mark.parametrize(("zone", "place"), [("EST", "America/New_York"), ("MST", "America/Denver")])
+def test_a_zone_without_the_summer_time_of_its_name_warns_only_where_it_is_written(zone, place):
+    with pytest.warns(UserWarning, match=f"Write zone='{place}'") as caught:
+        rule = Cron("0 9 * * *", zone=zone)
+
+    assert [each.filename for each in caught] == [__file__]
+    assert _parse_rule((rule.expression, zone), "last", False) == rule
 
 
 def test_rules_are_values():

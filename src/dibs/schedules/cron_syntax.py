@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import datetime as dt
-import difflib
 import re
 import zoneinfo
 
 import msgspec
 
 from dibs.errors import BadOption
+from dibs.schedules.cron_hints import explain_unknown_zone, hint_for_expression, place_of
 from dibs.schedules.cron_pattern import CronPattern
+from dibs.text import notices
 
 _ALIASES = {
     "@hourly": "0 * * * *",
@@ -21,18 +22,8 @@ _ALIASES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-#: Hints for the syntax of other cron dialects and for common slips. The first match is shown.
-_HINTS = {
-    r"tz=| [a-z]+/[a-z]| utc$": "Give the time zone separately, as in zone='Europe/Berlin'.",
-    r"^@every": "For an interval, use Every(minutes=5).",
-    r"^@reboot": "To run code when a worker starts, use @app.on_start.",
-    r", | ,": "A list must have no spaces and no empty items.",
-    r"^(\S+ ){5}([/~.]|[a-z]{4})": "Leave out the command of a crontab line.",
-    r"^(\S+ ){5}": "Seconds and years are not supported; for seconds, use Every(seconds=30).",
-    r"#|\b\d*(l|w|lw)\b": "L, W and # are not supported: run on all possible days, such as 28-31 or fri, and check "
-    "the date in the task.",
-    r"\?": "Write * instead of ?.",
-}
+#: In characters. An expression that lists every value of every field has under 500.
+_LONGEST = 10_000
 _ITEM = re.compile(r"(?:\*|(?P<first>\w+)(?:-(?P<last>\w+))?)(?:/0*(?P<step>\d{1,9}))?", re.ASCII)
 _NUMBER = re.compile(r"0*([0-9]{1,2})")
 _MONTH_DAYS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
@@ -55,6 +46,8 @@ _WEEKDAY = _Field("weekday", 0, 7, ("sun", "mon", "tue", "wed", "thu", "fri", "s
 
 def parse(expression: object) -> CronPattern:
     """Return the pattern of a cron expression, or raise `BadOption`."""
+    if isinstance(expression, str) and len(expression) > _LONGEST:
+        raise BadOption(f"The cron expression has {len(expression):,} characters; the limit is {_LONGEST:,}.")
     text = " ".join(str(expression).lower().split())
     try:
         if not isinstance(expression, str):
@@ -63,7 +56,7 @@ def parse(expression: object) -> CronPattern:
             raise BadOption(f"the character {invalid[0]!r} is not allowed")
         return _parse_fields(_ALIASES.get(text, text).split())
     except BadOption as error:
-        hint = next((f" {hint}" for pattern, hint in _HINTS.items() if re.search(pattern, text[:200])), "")
+        hint = hint_for_expression(text)
         raise BadOption(f"Cron({expression!r}): {error}.{hint} Example: Cron('30 9 * * mon-fri')") from None
 
 
@@ -106,19 +99,27 @@ def _parse_item(item: str, field: _Field) -> range:
     first = _parse_value(match["first"], field) if match["first"] else field.low
     if match["last"]:
         last = _parse_value(match["last"], field)
-        if field is _WEEKDAY:
+        if field is _WEEKDAY and first:  # Sunday ends "fri-sun", but is the whole of "sun-sun"
             last = last or 7
     else:
         last = first if match["first"] and not match["step"] else field.high
-    if first > last:
-        raise BadOption(f"{field.label} range {item} runs backwards; write {first}-{field.high},{field.low}-{last}")
     step, size = int(match["step"] or 1), len(field.names) or field.high - field.low + 1
     if not 1 <= step <= size:
         raise BadOption(
             f"the step in {field.label} {item!r} must be 1-{size}; for other intervals, use a rule such as "
             "Every(minutes=90)"
         )
+    if first > last:
+        raise BadOption(f"{field.label} range {item} runs backwards; write {_unwrap(first, last, step, field)}")
     return range(first, last + 1, step)
+
+
+def _unwrap(first: int, last: int, step: int, field: _Field) -> str:
+    """Return a list with the values of a range that passes the end of its field."""
+    if step == 1:
+        return f"{first}-{field.high},{field.low}-{last}"
+    start = 1 if field is _WEEKDAY else field.low  # 0 is 7 again
+    return ",".join(map(str, [*range(first, field.high + 1), *range(start, last + 1)][::step]))
 
 
 def _parse_value(text: str, field: _Field) -> int:
@@ -139,17 +140,13 @@ def load_zone(name: object) -> dt.tzinfo:
     try:
         return zoneinfo.ZoneInfo(name)
     except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
-        raise BadOption(f"zone={name!r}: {_explain_unknown_zone(name)}") from None
+        raise BadOption(f"zone={name!r:.80}: {explain_unknown_zone(name)}") from None
 
 
-def _explain_unknown_zone(name: str) -> str:
-    zones = sorted(zoneinfo.available_timezones())
-    if not zones:
-        return "this system has no time zone data. Install it: pip install tzdata"
-    known = {key.lower(): zone for zone in zones for key in (zone, zone.rpartition("/")[2])}
-    hint = ""
-    if re.search(r"[+-]\d", name):
-        hint = " Fixed offsets have names with the sign reversed: UTC+2 is 'Etc/GMT-2'."
-    elif similar := difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.9):  # or CEST would match EST
-        hint = f" Did you mean {known[similar[0]]!r}?"
-    return f"unknown time zone. Use an IANA name such as 'Europe/Berlin'.{hint}"
+def warn_of_fixed_zone(name: str) -> None:
+    """Warn if a valid zone is named like a place's time, but lacks its summer time."""
+    if place := place_of(name):
+        notices.warn(
+            f"zone={name!r} has no summer time, so in summer it ticks an hour later than the clock in {place!r}. "
+            f"Write zone={place!r}, or the name of your own city."
+        )

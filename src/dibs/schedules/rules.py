@@ -7,6 +7,7 @@ which keeps `import dibs` light.
 from __future__ import annotations
 
 import datetime as dt
+import sys
 from abc import ABC, abstractmethod
 from typing import Literal, get_args
 
@@ -87,7 +88,7 @@ class Cron(Rule):
             (`5`, `jan`, `mon`), a range (`1-5`), a step (`*/15`, `10-50/20`) or a list of these. If both day fields
             are restricted, either may match. Aliases: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`,
             `@yearly` and `@annually`.
-        zone: the name of an IANA time zone.
+        zone: the name of an IANA time zone. "EST" and "MST" have no summer time, and cause a warning.
         catch_up: which missed ticks run after downtime: "last", "none", or "all" (up to 100; needs `overlap`).
         overlap: enqueue a tick even if the previous job is unfinished. By default that tick is skipped.
 
@@ -104,6 +105,8 @@ class Cron(Rule):
         self._pattern = cron_syntax.parse(expression)
         self._zone = cron_syntax.load_zone(zone)
         self._expression = " ".join(expression.lower().split())
+        if not sys._getframe(1).f_globals.get("__name__", "").startswith("dibs."):  # noqa: SLF001 -- not a stored rule
+            cron_syntax.warn_of_fixed_zone(zone)
 
     @property
     def expression(self) -> str:
