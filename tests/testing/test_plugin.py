@@ -64,6 +64,38 @@ def test_the_broker_is_restored():
 """
 
 
+FAILING = """
+import pytest
+
+from dibs import Dibs
+
+app = Dibs()
+
+
+@app.task
+def welcome():
+    raise KeyError("typo")
+
+
+@pytest.mark.parametrize("failures", ["report", "raise", "ignore"])
+def test_sign_up(dibs_sandbox, failures):
+    dibs_sandbox.eager, dibs_sandbox.failures = True, failures
+    welcome.enqueue()
+"""
+
+
+@pytest.mark.slow
+def test_a_job_that_fails_in_a_passing_test_is_listed_raised_or_ignored(tmp_path):
+    (tmp_path / "test_project.py").write_text(FAILING)
+
+    output = Reader(tmp_path).run(sys.executable, "-m", "pytest", "-q", "--basetemp=temp", code=1)
+
+    assert "test_sign_up[report]: test_project.welcome: KeyError: 'typo'" in output
+    assert "ERROR test_project.py::test_sign_up[raise] - AssertionError" in output
+    assert "[ignore]" not in output
+    assert "[raise]: " not in output
+
+
 @pytest.mark.slow
 def test_a_project_that_uses_the_fixture_never_touches_its_real_queue(tmp_path):
     (tmp_path / "test_project.py").write_text(PROJECT)

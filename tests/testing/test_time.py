@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from dibs import Backoff, BadOption, Cron, Dibs, Done, Every, current_job
+from dibs import Backoff, BadOption, Cron, Dibs, Done, Every, UsageError, current_job
 from dibs.testing import Sandbox
 
 
@@ -101,3 +101,41 @@ def test_the_apps_that_a_factory_left_behind_do_not_tick(sandbox):
     _alive = create("tick", 1), create("tick", 2)
 
     assert sandbox.advance(60) == [Done(b"2")]
+
+
+@pytest.mark.parametrize("rounding", [{}, {"minute": 0, "second": 0, "microsecond": 0}], ids=["exact", "full hour"])
+def test_a_job_that_books_itself_by_the_real_clock_ends_with_an_explanation(app, rounding):
+    runs = []
+
+    @app.task(name="remind")
+    def remind():
+        runs.append(1)
+        if len(runs) < 1000:
+            remind.using(at=datetime.now(UTC).replace(**rounding) + timedelta(hours=1)).enqueue()
+
+    with Sandbox(failures="ignore") as sandbox:
+        remind.enqueue()
+
+        with pytest.raises(UsageError, match=r"Task remind .* not datetime.now\(\)"):
+            sandbox.advance(timedelta(hours=3))
+
+
+def test_many_jobs_that_one_job_books_by_the_real_clock_all_run(app, double):
+    later = double.using(at=datetime.now(UTC) + timedelta(hours=1))
+    book = app.task(name="book")(lambda: [later.enqueue(number).id for number in range(150)])
+
+    with Sandbox(failures="raise") as sandbox:
+        book.using(delay=7200).enqueue()
+
+        assert len(sandbox.advance(7200)) == 151
+
+
+def test_a_job_that_books_itself_by_the_clock_of_the_sandbox_runs_at_each_time(app):
+    @app.task(name="remind")
+    def remind():
+        remind.using(at=sandbox.now + timedelta(hours=1)).enqueue()
+
+    with Sandbox(failures="raise") as sandbox:
+        remind.enqueue()
+
+        assert len(sandbox.advance(timedelta(hours=150))) == 151

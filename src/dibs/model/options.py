@@ -9,7 +9,8 @@ from __future__ import annotations
 import datetime as dt
 import math
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any, Literal, TypedDict, TypeVar
 
 import msgspec
@@ -31,6 +32,9 @@ ErrorKind = type[Exception] | type[JobTimeout]
 ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
 #: An option of another type, such as a NumPy scalar, is converted, because schedules store their options.
 _PLAIN = frozenset((type(None), bool, int, float, str, dt.timedelta))
+
+#: Set in a test's sandbox, which checks each message that has `at=`.
+CHECK_AT: ContextVar[Callable[[Message], None] | None] = ContextVar("dibs-check-at", default=None)
 
 
 class TaskOptions(TypedDict, total=False):
@@ -175,7 +179,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         filled = replace(template, body=body, id=self.id or new_id(now), enqueued=now)
         if self.delay is None and self.at is None and self.expires is None:
             return filled
-        return replace(filled, due=self.due(now), expires=self.deadline(now))
+        filled = replace(filled, due=self.due(now), expires=self.deadline(now))
+        if self.at is not None and (check := CHECK_AT.get()) is not None:
+            check(filled)
+        return filled
 
 
 _Checked = TypeVar("_Checked", Options, Policy)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import datetime as dt
+import logging
 from contextlib import ExitStack, closing
-from typing import Any, Self
+from typing import Any, Literal, Self, get_args
 
 from dibs.app import APPS, Dibs
-from dibs.errors import UnknownTask, UsageError
+from dibs.errors import BadOption, UnknownTask, UsageError
+from dibs.ledger.life import JobInfo
 from dibs.outcome import Outcome
 from dibs.task import AnyTask
 from dibs.testing.clock import Clock, to_ms
@@ -15,6 +17,8 @@ from dibs.testing.enqueued import DjangoTask, EnqueuedJob, describe, format_call
 from dibs.testing.isolation import isolated
 from dibs.testing.ticks import Ticker, add_scheduled_apps
 from dibs.testing.worker import InlineWorker
+
+Failures = Literal["report", "raise", "ignore"]
 
 #: The most jobs that a failed assertion lists.
 _LISTED = 20
@@ -28,9 +32,11 @@ class Sandbox:
 
     Args:
         eager: the initial value of `eager`.
+        failures: the initial value of `failures`.
     """
 
-    def __init__(self, *, eager: bool = False) -> None:
+    def __init__(self, *, eager: bool = False, failures: Failures = "report") -> None:
+        self.failures = failures
         self._worker = InlineWorker(is_eager=eager)
         self._clock = Clock()
         self._exits: ExitStack | None = None
@@ -41,13 +47,34 @@ class Sandbox:
         self._worker, self._clock, self._exits = InlineWorker(is_eager=self.eager), Clock(), ExitStack()
         self._exits.enter_context(isolated(self._worker, self._clock))
         self._exits.callback(self._worker.transactions.close)
-        self._exits.callback(self._worker.log_failures)
         return self
 
     def __exit__(self, *raised: object) -> None:
         exits, self._exits = self._exits, None
-        if exits is not None:
-            exits.close()
+        if exits is None:
+            return
+        with exits:
+            jobs = self._failed_jobs()
+        if jobs and self.failures == "raise" and raised[0] is None:
+            reports = [f"Job {job.id} of task {job.task} failed:\n{job.error}" for job in jobs[:_LISTED]]
+            raise AssertionError("\n".join(reports))
+        for job in jobs:
+            logging.getLogger("dibs.job").warning("job failed job=%s task=%s\n%s", job.id, job.task, job.error)
+
+    @property
+    def failures(self) -> Failures:
+        """What happens when the sandbox closes, if a job has failed and has not succeeded since.
+
+        "report" logs its error, and the pytest fixture lists it even if the test passes. "raise" fails the test with
+        an `AssertionError`. "ignore" is for a test that expects the failure. Assign to it at any time.
+        """
+        return self._failures
+
+    @failures.setter
+    def failures(self, value: Failures) -> None:
+        if value not in get_args(Failures):
+            raise BadOption(f"failures={value!r}: must be 'report', 'raise' or 'ignore'.")
+        self._failures: Failures = value
 
     @property
     def eager(self) -> bool:
@@ -127,6 +154,7 @@ class Sandbox:
 
         Raises:
             BadOption: the duration is invalid.
+            UsageError: a job keeps booking its next run by the real clock, which the sandbox does not move.
         """
         self._check_open()
         end = self._clock.after(duration)
@@ -158,6 +186,9 @@ class Sandbox:
         self._worker.flush()
         history = self._worker.history.copy()
         return [(app, describe(app, entry)) for app, entry in history if name in {None, entry.message.task}]
+
+    def _failed_jobs(self) -> list[JobInfo]:
+        return [] if self.failures == "ignore" else self._worker.failed_jobs()
 
     def _check_open(self) -> None:
         if self._exits is None:

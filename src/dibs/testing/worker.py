@@ -7,7 +7,6 @@ the same app shares the hooks of that drain.
 from __future__ import annotations
 
 import copy
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -18,8 +17,11 @@ from dibs.app import Dibs
 from dibs.brokers.memory.entry import Entry
 from dibs.current import watch_here
 from dibs.execution.drain import drain
+from dibs.ledger.life import JobInfo
+from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
 from dibs.testing.broker import RecordingStore, SandboxBroker
+from dibs.testing.rebookings import Rebookings
 from dibs.testing.transactions import Transactions
 
 #: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.
@@ -36,6 +38,7 @@ class InlineWorker:
     def __init__(self, *, is_eager: bool) -> None:
         self.is_eager = is_eager
         self.transactions = Transactions()
+        self._rebookings = Rebookings()
         self.brokers: dict[Dibs, SandboxBroker] = {}
         #: All jobs, oldest first.
         self.history: list[tuple[Dibs, Entry]] = []
@@ -83,12 +86,12 @@ class InlineWorker:
                     return outcomes
                 last = app, app.queue_names
                 outcomes += self._drain_app(app)
+                self._rebookings.raise_if_endless()
 
-    def log_failures(self) -> None:
-        """Log the last error of each job that has not succeeded. pytest shows the log of a test that fails."""
-        for _, entry in self.history:
-            if entry.status != "done" and (job := entry.info(is_whole=False)).error:
-                logging.getLogger("dibs.job").warning("job failed job=%s task=%s\n%s", job.id, job.task, job.error)
+    def failed_jobs(self) -> list[JobInfo]:
+        """Return the jobs that have raised an exception and have not succeeded since."""
+        unfinished = (entry for _, entry in self.history if entry.status != "done")
+        return [job for entry in unfinished if (job := entry.info(is_whole=False)).error]
 
     @contextmanager
     def _turn(self) -> Iterator[None]:
@@ -113,14 +116,14 @@ class InlineWorker:
             context = self._contexts.get(app, Context())
             hooks.on_start, hooks.on_stop = [lambda: [each.set(value) for each, value in context.items()]], []
         else:
-            hooks.on_start = [_enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
+            hooks.on_start = [self._enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
             hooks.on_stop = [lambda: _wait_while(lambda: len(broker.store.consumers) > 1), *hooks.on_stop]
         queues = sorted(app.queue_names)
         return Context().run(drain, broker.awaiting(awaited), queues, app._runner(), hooks, app._gating)
 
-
-def _enter() -> None:
-    _IS_INSIDE.set(True)
+    def _enter(self) -> None:
+        _IS_INSIDE.set(True)
+        CHECK_AT.set(self._rebookings.check)
 
 
 def _is_inside() -> bool:
