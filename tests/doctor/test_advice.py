@@ -10,11 +10,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
+from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.ledger import follower
 from dibs.cli.main import _parser
 from dibs.doctor import scene
-from dibs.model.message import new_id
+from dibs.model.message import new_id, now_ms
 from dibs.outcome import Dead
 from tests.conformance.asking import a_run
 from tests.doctor.test_everywhere import show
@@ -75,6 +77,30 @@ def bury(broker, count, outcome):
     broker.send([work() for _ in range(count)])
     with contextlib.closing(broker.consume([QUEUE], limit=count)) as consumer:
         consumer.settle([(each, outcome) for each in receive(consumer, count)])
+
+
+@pytest.mark.parametrize("delay", [None, 86_400_000], ids=["ready", "delayed"])
+def test_jobs_of_a_task_that_has_moved_are_run_in_their_old_queue(operator, delay):
+    broker = operator.open()
+    message = replace(work(), queue="old.mail", due=delay and now_ms() + delay)
+    broker.declare([Queue(name="old.mail")])
+    broker.send([message])
+
+    operator.paste(operator.find("stranded"), "--burst -p 1")
+
+    until(lambda: broker.ledger.job(message.id).status == ("delayed" if delay else "done"))
+    assert ("stranded" in operator.advice()) == bool(delay)
+
+
+def test_a_worker_refuses_an_undeclared_queue_with_the_jobs_of_another_app(operator):
+    broker = operator.open()
+    broker.send([replace(work(), queue="theirs", task="other")])
+
+    advice = operator.find("stranded")
+
+    assert "@app.task(name='other')" in advice
+    with pytest.raises(subprocess.CalledProcessError):
+        operator.paste(advice.partition("run: ")[2], "--burst -p 1")
 
 
 def test_a_paused_queue_is_resumed_and_then_consumed(operator):

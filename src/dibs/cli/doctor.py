@@ -37,6 +37,7 @@ severities:
 
 findings on every broker:
   nobody-consumes     jobs are ready in a queue without a consumer
+  stranded            jobs wait in a queue that the app no longer declares
   unknown-task        no worker of the queue has the task of a waiting job
   stuck               a job has waited over a minute although a slot is free
   paused              jobs wait in a paused queue

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dibs.doctor.finding import Finding, count
+from dibs.brokers.contract import QueueInfo
+from dibs.doctor.finding import Finding, count, list_names
 from dibs.doctor.overdue import waits_since
 from dibs.doctor.scene import Scene
 from dibs.text.commands import command
@@ -30,7 +31,11 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
                 why="Its jobs will not start until the queue is resumed.",
                 mend=scene.command("resume", queue.name),
             )
-        elif queue.ready and not queue.consumers and queue.name not in served:
+        elif queue.consumers or queue.name in served:
+            continue
+        elif stranded := _stranded(scene, queue):
+            yield stranded
+        elif queue.ready:
             yield Finding(
                 name="nobody-consumes",
                 severity="problem",
@@ -38,6 +43,30 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
                 why="Jobs do not run until a worker consumes their queue.",
                 mend=scene.worker_command(queue.name),
             )
+
+
+def _stranded(scene: Scene, queue: QueueInfo) -> Finding | None:
+    """Return a finding if jobs wait in a queue that the app does not declare, so that no restart will run them."""
+    if scene.tasks is None or queue.name in scene.named:
+        return None
+    tasks = {task: number for (name, task), number in scene.backlog.counts.items() if name == queue.name and task}
+    if not tasks:
+        return None
+    mend = scene.worker_command(queue.name) + "  # until the queue is empty"
+    if scene.tasks.isdisjoint(tasks):
+        mend = f"{_restore(min(tasks))}, or use the app that has it; then run: {mend}"
+    return Finding(
+        name="stranded",
+        severity="problem",
+        what=f"{count(sum(tasks.values()), 'job')} of {list_names(sorted(tasks))} in queue {queue.name!r}, which the "
+        "app does not declare and no worker consumes.",
+        why="A waiting job keeps its queue when its task moves to another one.",
+        mend=mend,
+    )
+
+
+def _restore(task: str) -> str:
+    return f"if the task was renamed or removed, register it with @app.task(name={task!r})"
 
 
 def _unknown(scene: Scene) -> Iterator[Finding]:
@@ -55,7 +84,8 @@ def _unknown(scene: Scene) -> Iterator[Finding]:
             why="A job with an unknown task is retried for an hour, then becomes a dead letter.",
             mend=scene.worker_command(queue)
             if is_ours
-            else command("worker", "module:app", q=queue, url=scene.url) + "  # with the app that has this task",
+            else command("worker", "module:app", q=queue, url=scene.url)
+            + f"  # with the app that has this task; {_restore(task)}",
         )
 
 

@@ -132,7 +132,7 @@ def gather(
         has_gated_tasks=has_gated_tasks,
         declared=schedules,
     )
-    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_overdue, _ask_schedules):
+    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
@@ -144,6 +144,12 @@ def _ask_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     if not scene.facts.has_queues:
         return scene
     return msgspec.structs.replace(scene, queues=broker.queues(names))
+
+
+def _ask_former_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    """Add the queues that only waiting jobs name, because RabbitMQ cannot list them."""
+    others = {queue for queue, _ in scene.backlog.counts} - {queue.name for queue in scene.queues}
+    return _ask_queues(scene, broker, [*names, *others]) if others else scene
 
 
 def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
