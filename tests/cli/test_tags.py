@@ -139,3 +139,28 @@ def test_the_name_of_a_header_cannot_add_a_line(shell, command):
             consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 1)])
 
     assert r"  'x\nforged': 1" in shell.ok(*command.split()).out
+
+
+@pytest.mark.parametrize("words", [["jobs"], ["dead"], ["dead", "replay"]], ids=" ".join)
+@pytest.mark.parametrize(
+    ("term", "hint"),
+    [
+        ("order-id=4711", "No job has the tag 'order-id'. Did you mean 'order_id'?"),
+        ("order_id=4711.0", "Did you mean order_id=4711?"),
+        ("urgent=True", "Did you mean urgent=true?"),
+        ('customer="Acme Inc"', 'Did you mean customer="Acme Inc"?'),
+        ("customer=acme inc", 'Did you mean customer="Acme Inc"?'),
+        ("customer=None", "None gives no tag"),
+        ("order_id=4712", ""),
+    ],
+)
+def test_a_search_with_a_slip_gets_a_hint(shell, words, term, hint):
+    with closing(shell.open()) as app:
+        tags = {"order_id": 4711, "urgent": True, "customer": "Acme Inc"}
+        app.get_task("tasks.fail").using(tags=tags).enqueue()
+        app.drain()
+
+    said = shell.ok(*words, term).err
+
+    assert hint in said
+    assert bool(said) == bool(hint)

@@ -79,3 +79,13 @@ def test_an_empty_or_invalid_filter_drops_nothing(scene, tags):
         answer = client.post("/act", data=form | {"token": token_of(client.get("/dead").text)})
 
     assert (answer.status_code, len(scene.app.control.dead())) == (400, 6)
+
+
+@pytest.mark.parametrize("path", ["jobs", "dead"])
+def test_a_search_with_a_slip_gets_a_hint(scene, path):
+    bury(scene.app.broker)
+
+    with served(scene.app) as dashboard:
+        page = httpx.get(f"{dashboard.url}/{path}", params={"tags": "ordr=5"}).text
+
+    assert "Did you mean &#39;order&#39;?" in page

@@ -28,7 +28,7 @@ from dibs.cli.arguments import (
     print_table,
     read_queue,
 )
-from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown
+from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
 from dibs.cli.shown import read_span
 from dibs.client.search import DeadFilters, select_dead
 from dibs.client.terms import is_term, parse_terms
@@ -267,9 +267,9 @@ def list_dead(options: argparse.Namespace) -> int:
         filters, limit = _filters(app, options, queues, options.terms), options.limit or 50
         if options.queue is not None:  # streamed, because the list may not fit in memory
             with closing(app.broker.each_dead(options.queue, select_dead((), filters), after=options.after)) as found:
-                _print_page(options, found, limit, filters)
+                _print_page(app, options, found, limit, filters)
         elif options.terms:
-            _print_page(options, iter(app.control.dead(limit=limit + 1, **filters)), limit, filters)
+            _print_page(app, options, iter(app.control.dead(limit=limit + 1, **filters)), limit, filters)
         else:
             _summarize(app, options, queues, filters)
     return 0
@@ -292,7 +292,9 @@ def _is_queue(app: Dibs, name: str) -> bool:
         return False
 
 
-def _print_page(options: argparse.Namespace, found: Iterator[DeadLetter], limit: int, filters: DeadFilters) -> None:
+def _print_page(
+    app: Dibs, options: argparse.Namespace, found: Iterator[DeadLetter], limit: int, filters: DeadFilters
+) -> None:
     page = islice(found, limit)
     if options.json:
         print_json_list(letters.as_json(letter) for letter in page)
@@ -301,6 +303,7 @@ def _print_page(options: argparse.Namespace, found: Iterator[DeadLetter], limit:
     for last in page:
         print(letters.as_entry(last, now))
     if last is None:
+        warn_of_tags(app, filters.get("tags", {}))
         print("no matching dead letters" if options.terms else f"no dead letters in {visible(options.queue)}")
     elif next(found, None) is not None:
         print(f"There are more. {_next_page(options, filters, last.id)}", file=sys.stderr)
@@ -386,6 +389,8 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         }
         missing = _missing(app, selection.ids or frozenset(), frozenset[str]().union(*found.values()))
         counts = {queue: len(each) for queue, each in found.items() if each}
+        if not counts:
+            warn_of_tags(app, filters.get("tags", {}))
         must_ask = counts and not (verb == "replay" and ids)
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED

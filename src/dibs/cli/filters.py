@@ -6,14 +6,16 @@ An unknown name is not an error: a script may ask for a task that has no jobs ye
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from dibs.errors import UnknownQueue
+from dibs.errors import LedgerUnavailable, UnknownQueue
+from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
 
 if TYPE_CHECKING:
+    from dibs.app import Dibs
     from dibs.brokers.contract import Broker
 
 
@@ -28,6 +30,15 @@ def warn_if_unknown(kind: str, name: str, known: Collection[str]) -> None:
     """Write the nearest known name to standard error, unless `name` itself is known."""
     if name not in known:
         print(f"dibs: {describe_unknown(kind, name, known)}", file=sys.stderr)
+
+
+def warn_of_tags(app: Dibs, tags: Mapping[str, str]) -> None:
+    """Write a hint to standard error if a search that found nothing has a slip in a tag."""
+    from dibs.client.tag_hints import explain_no_match  # noqa: PLC0415
+
+    with suppress(LedgerUnavailable):  # dead letters are searched without it
+        if hint := explain_no_match(tags, app.jobs):
+            print(f"dibs: {visible(hint)}", file=sys.stderr)
 
 
 @contextmanager

@@ -22,7 +22,7 @@ from dibs.cli.arguments import (
     print_table,
 )
 from dibs.cli.catching_up import catching_up
-from dibs.cli.filters import resolve_task, warn_if_unknown
+from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
 from dibs.cli.shown import cut, read_span
 from dibs.client.search import JobFilters
 from dibs.client.terms import parse_terms
@@ -121,6 +121,8 @@ def run(options: argparse.Namespace) -> int:
                 status=options.states, queue=options.queue, task=options.task, tags=tags, since=since
             )
             page = app.jobs(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)
+        if not page.jobs:
+            warn_of_tags(app, tags)
         if options.follow:
             _follow(app, page, filters | {"since": _OVERLAP}, options)
         else:

@@ -28,6 +28,8 @@ Moment = dt.datetime | dt.timedelta | float
 _READ_LIMIT = 500
 #: So many seconds are a timestamp that was given by mistake. As an age it would match every job.
 _TIMESTAMP = 1e9
+#: The most characters in a filter, and the most tags in a search. Both are far above what a job can have.
+_LONGEST_TEXT, _MOST_TAGS = 100_000, 1000
 
 
 class JobFilters(TypedDict, total=False):
@@ -121,6 +123,8 @@ def check_text(name: str, value: object) -> str:
     if not isinstance(value, str):
         advice = {"task": " Pass task.name.", "id": " Pass job.id."}.get(name, "")
         raise BadOption(f"{name}={value!r:.80}: must be a str.{advice}")
+    if len(value) > _LONGEST_TEXT:
+        raise BadOption(f"{name} has {len(value):,} characters; the limit is {_LONGEST_TEXT:,}.")
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -160,6 +164,8 @@ def _tags(given: object) -> tuple[TagFilter, ...]:
         return ()
     if not isinstance(given, Mapping):
         raise BadOption(f'tags={given!r:.80}: must be a dict of names and values, such as {{"order_id": 4711}}.')
+    if len(given) > _MOST_TAGS:
+        raise BadOption(f"The search has {len(given):,} tags; the limit is {_MOST_TAGS:,}.")
     return tuple(_tag(name, value) for name, value in given.items())
 
 
@@ -171,7 +177,7 @@ def _tag(name: str, value: object) -> TagFilter:
         raise BadOption(f"Tag {name!r}: {error}") from None
     if text is None:
         raise BadOption(f'The filter on tag {name!r} is None. Pass a value, or "*" for any value.')
-    return TagFilter.parse(name, text)
+    return TagFilter.parse(name, check_text(f"Tag {name!r}", text))
 
 
 def _time(name: str, given: object) -> int | None:

@@ -18,6 +18,7 @@ from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo
 from dibs.client.limits import read_limits
 from dibs.client.schedules import Schedules
 from dibs.client.search import DeadFilters, JobFilters, select_dead
+from dibs.client.tag_hints import explain_no_match
 from dibs.client.terms import parse_search
 from dibs.control import Control
 from dibs.errors import BadOption, BrokerBusy, BrokerError, LedgerUnavailable
@@ -228,6 +229,12 @@ class DataSource:
         self._catch_up()
         page = self._app.jobs(limit=limit, after=after, timeout=0, **filters)
         return msgspec.structs.replace(page, jobs=[self._redact(job) for job in page.jobs])
+
+    def explain_tags(self, line: str | None, found: Page) -> str:
+        """Return a hint if this search by tag found nothing because of a slip, or else ""."""
+        if found.jobs or self.board().no_ledger:
+            return ""
+        return explain_no_match(self.parse_tags(line) or {}, self._app.jobs)
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return one job, without what is to be hidden."""

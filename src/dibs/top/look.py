@@ -8,6 +8,7 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
+from dibs.client.tag_hints import explain_no_match
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
@@ -65,7 +66,7 @@ class Look(msgspec.Struct, frozen=True, kw_only=True):
     has_ledger: bool = True
     #: Else nobody can tell who is at work, though there is a ledger.
     has_workers: bool = True
-    #: What could not be asked, and why.
+    #: What could not be asked, and why; or a hint for a search that found nothing.
     note: str = ""
 
 
@@ -108,6 +109,7 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> Look:
             has_workers, note = False, str(error)
         if tags:
             page = app.jobs(tags=tags, limit=_ROWS, timeout=0)
+            note = note or ("" if page.jobs else explain_no_match(tags, app.jobs))
         failures = [_failed(failure) for failure in broker.ledger.failures(limit=_ROWS)]
         minutes = broker.ledger.minutes(now() - _BACK)
     except LedgerUnavailable as error:

@@ -45,6 +45,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
         "board": board,
         "filters": filters,
         "found": found,
+        "tag_hint": source.explain_tags(query.tags, found),
         "now": now,
         "reasons": Reason.__args__,  # type: ignore[attr-defined]  # typing gives Literal no such attribute
         "ages": list(AGES),

@@ -49,6 +49,7 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
         "board": board,
         "filters": filters,
         "found": found,
+        "tag_hint": source.explain_tags(query.tags, found),
         "now": now,
         "statuses": STATUSES,
         "ages": list(AGES),
