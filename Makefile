@@ -38,9 +38,10 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) $(ARGS)
 
-test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with the released version
-	@tools/releases dibs
-	$(PYTEST) -n 2 tests/compat $(ARGS)
+test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
+	@tools/releases dibs-0.1.0
+	@tools/releases dibs-0.2.0
+	$(PYTEST) -n 3 tests/compat $(ARGS)
 
 newest-python:
 	@tools/releases $(NEWEST_PYTHON)

@@ -6,12 +6,12 @@ from contextlib import closing
 from dibs.model.message import now_ms
 from dibs.schedules.members import Member
 from tests.compat.test_schedules import tick_until
+from tests.compat.test_versions import PYTHONS
 from tests.schedules.fleet import Fleet
 from tests.schedules.stage import stored
 from tests.waiting import until
-from tests.workers import ROOT
 
-OLD = str(ROOT / ".releases/dibs-0.2.0/bin/python")
+OLD = PYTHONS["0.2.0"]
 TASK = "tests.schedules.program.note"
 PUT = f"""
 import sys

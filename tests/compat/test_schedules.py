@@ -23,7 +23,7 @@ def tick_until(scheduler, condition):
 def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollback(shared_world, tmp_path):
     with Fleet(shared_world.url, tmp_path) as fleet:
         app = fleet.app
-        old = fleet.start(python=PYTHONS["old"]).wait_ready()
+        old = fleet.start(python=PYTHONS["0.1.0"]).wait_ready()
         new = fleet.start("declared:1")
         until(lambda: len(fleet.runs()) >= 2)
         stop(new)
@@ -39,7 +39,7 @@ def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollb
         stop(old)
 
         job = fleet.note.enqueue()
-        assert fleet.start("", "--burst", python=PYTHONS["old"]).wait(120) == 0
+        assert fleet.start("", "--burst", python=PYTHONS["0.1.0"]).wait(120) == 0
 
         assert fleet.runs()[job.id] == 1
         assert set(fleet.runs().values()) == {1}

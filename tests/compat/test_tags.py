@@ -13,9 +13,10 @@ from tests.conformance.asking import found
 from tests.waiting import until
 
 
-def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(shared_world, tmp_path):
+def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(shared_world, tmp_path, release):
     namespace = f"t{new_id()[-12:]}"
-    old = Version("old", tmp_path, {"DIBS_URL": shared_world.url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": namespace})
+    variables = {"DIBS_URL": shared_world.url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": namespace}
+    old = Version("old", tmp_path, variables, release)
 
     with closing(Dibs(shared_world.url, namespace=namespace)) as app:
         fragile, second_try = (
@@ -44,7 +45,7 @@ def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(share
 
 
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-def test_both_versions_can_use_one_index_file_at_the_same_time(shared_world, tmp_path):
+def test_both_versions_can_use_one_index_file_at_the_same_time(shared_world, tmp_path, release):
     url, namespace = f"{shared_world.url}?index={tmp_path}/index.db", shared_world.namespace
     reader = (
         "import dibs, sys\n"
@@ -53,7 +54,7 @@ def test_both_versions_can_use_one_index_file_at_the_same_time(shared_world, tmp
     )
     with (
         closing(Dibs(url, namespace=namespace)) as app,
-        Popen([PYTHONS["old"], "-c", reader], stdin=PIPE, stdout=PIPE, text=True) as old,
+        Popen([PYTHONS[release], "-c", reader], stdin=PIPE, stdout=PIPE, text=True) as old,
     ):
         work = app.task(name="work", tags="key")(lambda key: None)
 

@@ -1,6 +1,6 @@
-"""The released version and this one on the same broker: an upgrade, both side by side, and a rollback.
+"""Each released version and this one on the same broker: an upgrade, both side by side, and a rollback.
 
-`make test-compat` installs the released version from the git history. A new feature adds its steps here.
+`make test-compat` installs the released versions from the git history. A new feature adds its steps here.
 """
 
 import json
@@ -19,15 +19,15 @@ from tests.waiting import until
 from tests.workers import ROOT, Worker
 
 APP = "tests.compat.program:app"
-PYTHONS = {"old": str(ROOT / ".releases/dibs/bin/python"), "new": sys.executable}
+PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in ("0.1.0", "0.2.0")}
 RESULTS = [2026] * 80 + [None] * 10
 
 
 class Version:
     """The programs of one version of dibs."""
 
-    def __init__(self, name, folder, variables):
-        self._python = PYTHONS[name]
+    def __init__(self, name, folder, variables, release="0.1.0"):
+        self._python = sys.executable if name == "new" else PYTHONS[release]
         self._folder = folder
         self._env = os.environ | variables | {"DIBS_TEST_VERSION": name, "DIBS_TEST_FOLDER": str(folder)}
 
@@ -42,25 +42,25 @@ class Version:
         return json.loads(self.python("-m", "tests.compat.program", *arguments))
 
     @contextmanager
-    def worker(self):
-        with Worker(APP, "-p", "1", directory=self._folder / "logs", env=self._env, python=self._python) as worker:
+    def worker(self, app=APP):
+        with Worker(app, "-p", "1", directory=self._folder / "logs", env=self._env, python=self._python) as worker:
             yield worker.wait_ready()
             worker.signal(signal.SIGTERM)
             assert worker.wait() == 0
 
 
 @pytest.fixture
-def versions(shared_world, tmp_path):
+def versions(shared_world, tmp_path, release):
     variables = {"DIBS_URL": shared_world.url, "DIBS_APP": APP, "DIBS_TEST_NAMESPACE": f"t{new_id()[-12:]}"}
-    return {name: Version(name, tmp_path, variables) for name in PYTHONS}
+    return {name: Version(name, tmp_path, variables, release) for name in ("old", "new")}
 
 
 def finished(folder, version=None):
     return sorted(event.key for event in events(folder / "evidence.tsv", version))
 
 
-def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path):
-    old = Version("old", tmp_path, {})
+def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, release):
+    old = Version("old", tmp_path, {}, release)
 
     released = old.python("-m", "tests.interface").splitlines()
 
