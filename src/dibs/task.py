@@ -266,7 +266,7 @@ def make_task(
     check_function(function)
     chosen = check_task_name(task_name(function) if name is None else name)
     kind: type[AnyTask] = CoroutineTask if is_async(function) else Task
-    signature = Signature(function, chosen)
+    signature = Signature(function, chosen, is_private=options.private)
     names: list[Any] = list(tags) if isinstance(tags, list | tuple | set | frozenset) else [tags] if tags else []
     select_tags = signature.select("tags", [tag for tag in names if not isinstance(tag, Header)]) if names else None
     _check_tags(chosen, names)
