@@ -69,9 +69,10 @@ class Runner:
         try:
             args, kwargs = task.signature.decode(message.body)
             rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
-            if KEYS in message.headers and (freed := replace_outdated_limit(message, rule, (args, kwargs))):
-                return RetryIn(0.0, freed)
-            if rule is not None and (keyed := rule.complete(message, (args, kwargs))) is not None:
+            keyed = replace_outdated_limit(message, rule, (args, kwargs)) if KEYS in message.headers else None
+            if keyed is None and rule is not None:
+                keyed = rule.complete(message, (args, kwargs))
+            if keyed is not None:
                 return RetryIn(0.0, keyed)  # it must wait for the keys that its producer did not know
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
