@@ -55,6 +55,10 @@ def _die_with_parent() -> None:
 def _load(line: SupervisorLine) -> Executor:
     setup = line.set_up()
     try:
+        if setup.logs_json:
+            from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
+
+            keep_lines_whole()  # before the app's log handlers take the streams
         isolation = Isolation(setup.slots, line.warn)
         leftovers = Leftovers(line)
         app = import_app(setup, line)

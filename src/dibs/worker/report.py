@@ -57,6 +57,10 @@ def _details(message: Message, outcome: RetryIn | Dead, error: str) -> dict[str,
 
 def configure_logging(app: str, url: str | None, *, as_json: bool) -> None:
     """Send the supervisor's log to standard error."""
+    if as_json:
+        from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
+
+        keep_lines_whole()
     handler = logging.StreamHandler()
     handler.setFormatter(TextFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
