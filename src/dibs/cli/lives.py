@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dibs.brokers.gate import Blocker
     from dibs.ledger.life import JobInfo, Progress, RunInfo
 
+_EMPTY_LOG = "log: empty; only lines that reach the root logger are kept, not print() or levels that are turned off"
 _PRIVATE = "private: not shown"
 #: So many characters at most, and at least, of what a job says last.
 _MOST_DETAILS, _LEAST_DETAILS = 200, 16
@@ -134,6 +135,8 @@ def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_
         lines += ["", "error:", info.error.rstrip()]
     if info.log:
         lines += ["", f"log, the last {count(len(info.log), 'line', 'lines')}:", *info.log]
+    elif info.runs and not info.is_private:
+        lines += ["", _EMPTY_LOG]
     if info.status == "done":
         shown = info.note or "none" if info.result is None else pretty(info.result)
         lines += ["", "result:", _PRIVATE if info.is_private else shown]

@@ -19,7 +19,7 @@ from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
 from dibs.worker.greenlets import find_gevent, has_green_threads
 from dibs.worker.importing import absolute_url
 from dibs.worker.isolation import Isolation
-from dibs.worker.joblog import listen
+from dibs.worker.joblog import listen, name_isolated_loggers
 from dibs.worker.leftovers import Leftovers
 from dibs.worker.line import SupervisorLine
 from dibs.worker.notes import Teller
@@ -77,6 +77,7 @@ class Executor:
                 sys.exit(1)
         self.leftovers.trace_pools()
         listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
+        name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
         self.line.send(

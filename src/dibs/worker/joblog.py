@@ -1,13 +1,16 @@
 """A job's own log: what is logged while it runs, by its thread or its coroutine, is kept along with it.
 
-Loggers that don't hand on to the root logger are not heard. Nothing is logged here, least of all arguments.
+The lines of a logger that does not propagate are not kept, because an app may isolate it to protect secrets. The
+job's log names that logger instead. Nothing is logged here, least of all arguments.
 """
 
 from __future__ import annotations
 
+import functools
 import logging
 import sys
 from typing import TextIO
+from weakref import WeakKeyDictionary
 
 from dibs.current import watch_here
 from dibs.outcome import LOG_LINES
@@ -17,6 +20,7 @@ from dibs.worker.jsonlog import JsonFormatter
 
 #: Longest line that is kept, in characters.
 _LINE_CHARACTERS = 500
+_NOT_KEPT = "logger %r has propagate=False; only lines that reach the root logger are kept here"
 
 
 def listen(*, as_json: bool = False) -> None:
@@ -29,6 +33,34 @@ def listen(*, as_json: bool = False) -> None:
             handler.setFormatter(JsonFormatter())
         root.addHandler(handler)
     root.addHandler(JobLog())
+
+
+def name_isolated_loggers() -> None:
+    """From now on, note in a job's log each logger that keeps the job's lines from the root logger."""
+    call_handlers = logging.Logger.callHandlers
+    named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()
+
+    # A handler on these loggers would miss later ones, and would switch off `logging.lastResort` for them.
+    @functools.wraps(call_handlers)
+    def note_and_call(logger: logging.Logger, record: logging.LogRecord) -> None:
+        watch = watch_here()
+        if watch is not None and watch.keeps_log and (name := _find_isolated(logger)) is not None:
+            names = named.setdefault(watch, set())
+            if name not in names:
+                names.add(name)
+                JobLog().emit(logging.LogRecord("dibs.job", logging.INFO, "", 0, _NOT_KEPT, (name,), None))
+        call_handlers(logger, record)
+
+    setattr(logging.Logger, "callHandlers", note_and_call)  # noqa: B010 -- type checkers refuse the assignment
+
+
+def _find_isolated(logger: logging.Logger) -> str | None:
+    """Return the name of the logger at which this one's records stop before they reach the job's log."""
+    while logger.parent is not None and not any(isinstance(handler, JobLog) for handler in logger.handlers):
+        if not logger.propagate:
+            return logger.name
+        logger = logger.parent
+    return None
 
 
 def _is_configured(root: logging.Logger) -> bool:
