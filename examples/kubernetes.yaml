@@ -10,12 +10,17 @@ spec:
   template:
     metadata:
       labels: {app: shop-worker}
+      annotations:
+        # The cluster autoscaler would cut the grace period to ten minutes when it removes a node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
     spec:
-      terminationGracePeriodSeconds: 40 # longer than --grace
+      # Kubernetes does not know which pods are busy. A pod that it removes takes no new jobs, and exits as soon as
+      # its running jobs have finished. Keep --grace above your longest job, and this above --grace.
+      terminationGracePeriodSeconds: 3630
       containers:
         - name: worker
           image: registry.example.org/shop
-          command: ["dibs", "worker", "shop:app", "--metrics", "0.0.0.0:9108"]
+          command: ["dibs", "worker", "shop:app", "--grace", "3600", "--metrics", "0.0.0.0:9108"]
           envFrom:
             - secretRef: {name: shop} # has DIBS_URL
           ports:
@@ -44,3 +49,12 @@ spec:
         query: |
           max(dibs_queue_ready{queue="default"} - dibs_queue_blocked{queue="default"})
           / clamp_min(sum(rate(dibs_jobs_total{queue="default"}[2m])) or vector(0), 0.1)
+    - type: prometheus
+      metricType: AverageValue
+      metadata:
+        serverAddress: http://prometheus.monitoring:9090
+        # One replica for each busy pod, because the backlog is empty while the last jobs run. The trigger that asks
+        # for more replicas wins. Prometheus must add the label `pod`.
+        threshold: "1"
+        query: |
+          count(dibs_jobs_running{pod=~"shop-worker-.*"} > 0 unless dibs_worker_ending == 1) or vector(0)
