@@ -219,6 +219,24 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
         assert "different arguments" not in caplog.text
 
 
+def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_node, caplog):
+    with (
+        rabbit_node.virtual_host({"max-connections": 2 + 3}) as url,
+        closing(connect(url)) as worker,
+        closing(connect(url)) as producer,
+    ):
+        consumer = worker.consume(["a"], limit=1)
+        producer.send([sent := job("a")])
+        ending = producer.ledger.watch(sent.id, is_ours=True)
+        consumer.settle([(delivery, Done(b"1")) for delivery in receive(consumer, 1)])
+
+        assert ending.result(PATIENCE).result == life(producer, sent.id, lambda info: info.result).result == b"1"
+        assert caplog.text == ""
+        with closing(connect(url)) as another:
+            another._producer()
+            until(lambda: "connection limit (5) is reached" in caplog.text)
+
+
 def test_a_channel_limit_is_named(rabbit_node):
     with rabbit_node.user("few", configure=".*", write=".*", read=".*") as url:
         rabbit_node.ctl("set_user_limits", "few", '{"max-channels": 0}')
