@@ -1,6 +1,6 @@
 """Lists the public interface, one fact a line: `python -m tests.interface > tests/interface.txt`.
 
-An addition adds lines and changes none. The released version runs this file too.
+An addition adds lines and changes none. Each released version runs this file too.
 """
 
 import argparse
@@ -23,7 +23,7 @@ def interface():
 def _names():
     yield from _function("dibs.dashboard.dashboard", dashboard)
     yield from _function("dibs.otel.instrument", instrument)
-    if hasattr(dibs, "TaskOptions"):  # the released version has no Sentry, and lists the options as parameters
+    if hasattr(dibs, "TaskOptions"):  # 0.1.0 has no Sentry, and lists the options as parameters
         from dibs import django, sentry, testing
 
         for name in testing.__all__:
