@@ -175,7 +175,7 @@ def assert_survived(stage: SqliteStage, fault: Fault) -> None:
     until(is_stored)
 
     stage.assert_done_once({"held", "before", "after"})
-    lines = [line for line in worker.log.splitlines() if "worker ready" not in line]
+    lines = [line for line in worker.log.splitlines() if not re.search("worker ready|disk is nearly full", line)]
     assert lines
     assert len(lines) <= 10, worker.log
     for line in lines:
@@ -195,6 +195,7 @@ def test_a_full_disk_is_survived(tmp_path: Path) -> None:
 
     @contextmanager
     def full(stage: SqliteStage, worker: Worker) -> Iterator[str]:
+        Path(f"{stage.world.path}-run/ballast").unlink()  # with it, the worker would go on
         ballast = tmp_path / "ballast"
         with ballast.open("wb", buffering=0) as file, suppress(OSError):
             while True:

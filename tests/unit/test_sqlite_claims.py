@@ -118,10 +118,14 @@ _NAMED = defaultdict(lambda: 1)
         (counts._DELAYED, {"now": 1}, "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
         (counts._DEAD, (), "COVERING INDEX dibs_dead (state=? AND queue=?)"),
-        (counts._PURGE["ready"], {"queue": "a", "now": 1}, "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (
+            counts._PURGE["ready"],
+            {"queue": "a", "now": 1, "most": 1},
+            "COVERING INDEX dibs_ready (state=? AND queue=?)",
+        ),
         (
             counts._PURGE["delayed"],
-            {"queue": "a", "now": 1},
+            {"queue": "a", "now": 1, "most": 1},
             "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)",
         ),
     ],

@@ -327,7 +327,7 @@ def test_a_dead_worker_is_not_counted_and_leaves_no_files(world: SqliteWorld) ->
     world.close()
 
     left = {path.name for path in world.path.with_name("dibs.db-run").iterdir()}
-    assert left == {"door", "line", "idle", "waiting"}
+    assert left == {"ballast", "door", "line", "idle", "waiting"}
 
 
 def test_a_job_from_another_process_wakes_a_waiting_worker(world: SqliteWorld) -> None:

@@ -73,8 +73,8 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             name="disk-full",
             severity="problem" if is_full else "warning",
             what=f"Only {store.free_bytes // _MIB} MiB are free on the disk of {store.path}.",
-            why="On a full disk, enqueue raises an error and workers cannot store the outcomes of jobs.",
-            mend="free some space on that disk; dibs then continues without a restart",
+            why="On a nearly full disk, enqueue raises an error, and workers delete finished jobs early.",
+            mend="free some space on that disk, or finish or purge the backlog; dibs continues without a restart",
         )
 
 

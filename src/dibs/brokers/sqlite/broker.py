@@ -23,11 +23,12 @@ from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
 from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.ownership import CLAIM, Ownership
 from dibs.brokers.sqlite.schedules import SqliteSchedules
+from dibs.brokers.sqlite.space import Space
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
 from dibs.ledger import tables
-from dibs.ledger.schema import SCHEMA_VERSION
+from dibs.ledger.schema import SCHEMA_VERSION, write_version
 from dibs.model.facts import Facts
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
@@ -55,6 +56,8 @@ _CAPABILITIES = Capabilities(
     is_ledger_exact=True,
     body_bytes=_BODY_BYTES,
 )
+#: Seconds that a health check waits for other writers at most.
+_CHECK_PATIENCE = 3.0
 # Served by the primary key.
 _KNOWS = "SELECT 1 FROM dibs_queues WHERE name = ?"
 _PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
@@ -91,6 +94,8 @@ class SqliteBroker:
         self._is_unsafe = address.options.get("unsafe_fs") == "1"
         self._opened: Opened | None = None
         self._is_path_checked = False
+        #: For the jobs that are stored without the store.
+        self._space = Space(Path(os.path.realpath(self._path)))
         #: Per process, as a fork may happen while another thread holds it.
         self._opening: dict[int, threading.RLock] = {}
         self._ownership = Ownership(self._prefix, own_queues)
@@ -158,6 +163,7 @@ class SqliteBroker:
                 self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
             elif not self._is_path_checked:
                 self._check_path()
+            self._space.admit_aside(handover.size)
             foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
         return handover.merged or None
 
@@ -280,6 +286,22 @@ class SqliteBroker:
             has_workers=is_usable,
         )
 
+    def check_storage(self) -> None:
+        """Raise if the disk is nearly full, or if a page cannot be written and synced. See `Broker.check_storage`."""
+        opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
+        if opened is None or opened.store.pid != os.getpid():
+            opened = self._open()
+        store = opened.store
+        with opened.connection() as connection, store.read():
+            if (room := store.space.measure(connection)) is not None:
+                store.space.admit(room.without_wal(), room.reserve // 8)  # so it also fails while only small jobs fit
+            store.limit_waiting(connection, _CHECK_PATIENCE)
+            try:
+                with store.write(connection):
+                    write_version(connection)
+            finally:
+                store.limit_waiting(connection, self._timeout)
+
     def source(self) -> SqliteSource:
         """Return it as the source of a move."""
         return SqliteSource(self._open, self.queues, prefix=self._prefix)
@@ -301,6 +323,7 @@ class SqliteBroker:
 
     def _send_aside(self, handover: Handover) -> None:
         """Store jobs without the locks of the interrupted call. Idle workers notice them within a second."""
+        self._space.admit_aside(handover.size)
         foreign.store_aside(handover, self._check_path(), timeout=self._timeout, may_share=self._may_share)
 
     def _check_path(self) -> Path:

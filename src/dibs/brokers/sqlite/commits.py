@@ -202,7 +202,8 @@ class Commits:
         batch = self._gather(mine)
         try:
             queues = set().union(*(handover.queues for handover in batch)) - self._known_queues
-            with self._store.write(self._connection, size=sum(handover.size for handover in batch)):
+            size = sum(handover.size for handover in batch)
+            with self._store.write(self._connection, size=size, is_enqueue=True):
                 for name in queues:
                     self._connection.execute(ADD_QUEUE, (name,))
                 self._insert([each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])

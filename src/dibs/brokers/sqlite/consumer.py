@@ -13,11 +13,14 @@ import msgspec
 
 from dibs.brokers.sqlite import cancels, claims
 from dibs.brokers.sqlite.depths import Depths
+from dibs.brokers.sqlite.errors import DiskFull
 from dibs.brokers.sqlite.gate import merges, numbers, parking
 from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.brokers.sqlite.scheduler import SqliteScheduler
+from dibs.brokers.sqlite.shortage import Shortage, shorten, without_result
+from dibs.brokers.sqlite.space import deleting, shrinking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import SLOTS, Board, queue_mask
@@ -27,7 +30,7 @@ from dibs.ledger.life import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
-from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
+from dibs.outcome import ERROR_BYTES, Dead, Done, Outcome, Released, RetryIn
 from dibs.schedules.members import Member
 
 #: Seconds between looks for jobs whose sender woke nobody: it died first, or is no dibs.
@@ -40,6 +43,8 @@ _PATIENCE = 2.0
 _PROMOTED_AT_ONCE = 1000
 #: Outcomes behind which a job is ready again, or will be.
 _RETURNING = (RetryIn, Released)
+#: Outcomes that store an error.
+_FAILED = (RetryIn, Dead)
 #: How many jobs are forgotten at once, which takes a few ms, and seconds between.
 _PRUNED_AT_ONCE, _PRUNE_EVERY = 500, 1.0
 #: A worker that waits for jobs rests so many times as long as that took, and goes on.
@@ -84,6 +89,8 @@ class SqliteConsumer:
         #: By receipt, what the owner has in his hands, and what of it he is to cancel.
         self._held: dict[claims.Receipt, Delivery] = {}
         self._asked: dict[claims.Receipt, Delivery] = {}
+        #: The receipts that a failed `settle` did record. Its owner passes them again.
+        self._recorded: set[claims.Receipt] = set()
         self._undeclared: dict[str, int] = {}
         self._next_pruning = 0.0
         #: Jobs that have ended since the last pruning, where that left some over.
@@ -99,6 +106,7 @@ class SqliteConsumer:
         with store.read():
             self._connection = store.connect(synchronous="NORMAL")
         self._claimer = Claimer(self._connection, prefix)
+        self._shortage = Shortage(store, self._connection)
         try:
             self._repair_gate()
             self._membership = Membership(store, self._connection, board, waiters, self._queues)
@@ -168,11 +176,48 @@ class SqliteConsumer:
         self._waits = self._has_room and is_told
         if not self._has_room:
             self._board.clear(slot)
+        if not got and self._shortage.is_on:
+            self._is_unsure |= self._shortage.relieve(is_idle=not self._held) and self._has_room
         return got
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
-        """Record outcomes in one transaction. See `Consumer.settle`."""
+        """Record outcomes in one transaction, or in several if the disk is nearly full. See `Consumer.settle`."""
         self._check_owner()
+        if not (self._shortage.is_on or self._recorded):
+            try:
+                lost = self._settle(outcomes)
+            except DiskFull:
+                lost = self._settle_sparingly(outcomes)
+        else:
+            lost = self._settle_sparingly(outcomes)
+        if lost:
+            raise ReceiptLost(lost)
+
+    def _settle_sparingly(self, outcomes: claims.Settled) -> list[Delivery]:
+        """Record outcomes with as little space as possible, and return the lost deliveries."""
+        left = [(each, shorten(outcome)) for each, outcome in outcomes if each.receipt not in self._recorded]
+        lost: list[Delivery] = []
+
+        def record(most: int) -> int:
+            lost.extend(self._settle(left[:most]))
+            self._recorded.update(each.receipt for each, _ in left[:most] if each not in lost)
+            del left[:most]
+            return most
+
+        most = len(left)
+        while left:
+            self._shortage.relieve(is_idle=False)
+            try:
+                most = shrinking(record, min(2 * most, len(left)))
+            except DiskFull:
+                if not self._shortage.forget():
+                    left[0] = (left[0][0], without_result(left[0][1]))
+                    deleting(self._connection, record, 1)
+        self._recorded.clear()
+        return lost
+
+    def _settle(self, outcomes: claims.Settled) -> list[Delivery]:
+        """Record outcomes in one transaction, and return the lost deliveries."""
         me = self._membership.id  # as `_made` compares it, for every job
         mine = [each for each in outcomes if each[0].receipt[1] >> CLAIM_BITS == me]
         lost = []
@@ -202,8 +247,7 @@ class SqliteConsumer:
         again += [self._prefix + message.queue for dead in deaths for message in dead.follow_ups]
         if again:  # this worker may have no room for them
             self._board.wake(again, len(again))
-        if lost:
-            raise ReceiptLost(lost)
+        return lost
 
     def lost(self) -> Sequence[Delivery]:
         """Return nothing: while this worker lives, nobody takes what it holds."""
@@ -294,11 +338,14 @@ class SqliteConsumer:
         with self._store.read():
             self._is_behind = forgetting.has_forgettable(self._connection, now_ms())
         if self._is_behind:
-            with self._store.write(self._connection, size=_PRUNED_AT_ONCE * 256):
-                self._is_behind = forgetting.prune(self._connection, now_ms(), _PRUNED_AT_ONCE) == _PRUNED_AT_ONCE
+            self._is_behind = deleting(self._connection, self._prune_some, _PRUNED_AT_ONCE)
             if self._is_behind and self._has_room:
                 took = time.monotonic() - now
                 self._next_pruning = now + (1 + _PRUNE_REST) * took
+
+    def _prune_some(self, most: int) -> bool:
+        with self._store.write(self._connection, size=most * 256):
+            return forgetting.prune(self._connection, now_ms(), most) == most
 
     def _sweep_tags(self) -> None:
         """Delete some tags of jobs that an older version removed. While there are any, each `receive` continues."""
@@ -322,22 +369,33 @@ class SqliteConsumer:
         full = [glance.queue for glance in glances if glance.has_ready or glance.queue in due]
         times += [glance.due for glance in glances if glance.due is not None and glance.due > now]
         self._due = min(times, default=None)
-        return self._take(full, limit, due) if full or self._claimer.queues else []
+        if not (full or self._claimer.queues):
+            return []
+        try:
+            return self._take(full, limit, due, max(limit, _PROMOTED_AT_ONCE))
+        except DiskFull:
+            self._shortage.relieve(is_idle=False)
+            got = shrinking(lambda most: self._take(full, most, due, most), limit)
+            self._claimer.has_more = True
+            return got
 
     def _take_at_once(self, queue: str, limit: int) -> list[Delivery]:
         """Take what a producer has woken this worker for, by one call into SQLite; nothing if there is more to it."""
         receipt = self._new_receipt()
         values = receipt, queue, limit, now_ms()
-        taken = self._store.run_alone(self._connection, claims.CLAIM_ALONE, values, size=limit * 256)
+        try:
+            taken = self._store.run_alone(self._connection, claims.CLAIM_ALONE, values, size=limit * 256)
+        except DiskFull:
+            return []
         got = claims.to_deliveries(taken or [], name=queue.removeprefix(self._prefix), receipt=receipt)
         self._held |= {each.receipt: each for each in got}
         return got
 
-    def _take(self, queues: list[str], limit: int, due: Sequence[str] = ()) -> list[Delivery]:
+    def _take(self, queues: list[str], limit: int, due: Sequence[str], promoted: int) -> list[Delivery]:
         """Take what is ready in these queues, and what has just become due in some of them."""
         with self._store.write(self._connection, size=limit * 256):
             for queue in due:
-                claims.promote(self._connection, queue, now_ms(), limit=max(limit, _PROMOTED_AT_ONCE))
+                claims.promote(self._connection, queue, now_ms(), limit=promoted)
             receipt = self._new_receipt()
             plain = functools.partial(self._share, queues, receipt) if queues else None
             got = self._claimer.claim(limit, receipt, plain)
@@ -381,4 +439,5 @@ class SqliteConsumer:
 
 def _size(outcomes: Sequence[tuple[Delivery, Outcome]]) -> int:
     results = [len(outcome.result) for _, outcome in outcomes if isinstance(outcome, Done) and outcome.result]
-    return sum([512 + len(each.message.body) for each, _ in outcomes]) + sum(results)
+    failures = [ERROR_BYTES for _, outcome in outcomes if isinstance(outcome, _FAILED)]
+    return sum([512 + len(each.message.body) for each, _ in outcomes]) + sum(results) + sum(failures)

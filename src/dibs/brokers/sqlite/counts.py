@@ -10,6 +10,7 @@ from dibs.brokers.contract import PurgeState, QueueInfo
 from dibs.brokers.sqlite.dead import BATCH
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
+from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.ledger import forgetting
@@ -36,7 +37,7 @@ _PURGE = {
     state: f"""
         DELETE FROM dibs_jobs WHERE seq IN (
             {" UNION ALL ".join(f"SELECT seq FROM dibs_jobs WHERE {part} AND queue = :queue" for part in parts)}
-            LIMIT {BATCH})
+            LIMIT :most)
         RETURNING seq, id"""  # noqa: S608
     for state, parts in WAITING.items()
 }
@@ -66,15 +67,21 @@ def queues(store: Store, connection: sqlite3.Connection, *, prefix: str) -> list
 
 def purge(store: Store, connection: sqlite3.Connection, waiters: Waiters, queue: str, state: PurgeState) -> int:
     """Delete all messages of `queue` in that state; returns how many."""
-    count = 0
-    while True:
-        with store.write(connection, size=BATCH * 512):
-            deleted = dict(connection.execute(_PURGE[state], {"queue": queue, "now": now_ms()}).fetchall())
+
+    def delete(most: int) -> tuple[int, int]:
+        with store.write(connection, size=most * 512):
+            values = {"queue": queue, "now": now_ms(), "most": most}
+            deleted = dict(connection.execute(_PURGE[state], values).fetchall())
             parking.unindex(connection, list(deleted))
             forgetting.forget(connection, deleted.values())
         waiters.wake(deleted.values())
-        count += len(deleted)
-        if len(deleted) < BATCH:
+        return len(deleted), most
+
+    count, most = 0, BATCH
+    while True:
+        deleted, most = deleting(connection, delete, min(2 * most, BATCH))
+        count += deleted
+        if deleted < most:
             return count
 
 

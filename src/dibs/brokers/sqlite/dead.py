@@ -11,10 +11,12 @@ import json
 import sqlite3
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.gate import merges, parking
+from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
 from dibs.ledger import forgetting, tables, tags
 from dibs.model.selection import Selection
@@ -118,10 +120,17 @@ class DeadLetters:
         return self._change(_drop, selection)
 
     def _change(self, change: Callable[[sqlite3.Connection, list[_Place]], int], selection: Selection) -> int:
-        count = 0
+        def write(connection: sqlite3.Connection, places: list[_Place], most: int) -> tuple[int, int]:
+            with self._store.write(connection, size=most * 512):
+                return change(connection, places[:most]), most
+
+        count, most = 0, BATCH
         for places in self._places(selection, (-1, -1)):
-            with self._lend() as connection, self._store.write(connection, size=BATCH * 512):
-                count += change(connection, places)
+            while places:
+                with self._lend() as connection:
+                    changed, most = deleting(connection, partial(write, connection, places), min(2 * most, BATCH))
+                count += changed
+                del places[:most]
         return count
 
     def _places(self, selection: Selection, start: tuple[int, int]) -> Iterator[list[_Place]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,7 +31,6 @@ _TEXTS = {
         "{path} can't be opened ({error}). It, the files beside it that begin with the same name and their "
         "directory must exist and be writable for this user."
     ),
-    sqlite3.SQLITE_FULL: "The disk of {path} is full: nothing was stored. Free some space and retry; no job is lost.",
     sqlite3.SQLITE_IOERR: (
         "The disk of {path} reports an error ({error}, {name}): nothing was stored. Check the free "
         "space, quotas, limits and the system log, and whether the -wal file was removed."
@@ -52,6 +52,10 @@ class Busy(Exception):
     """The write lock was not to be had in time. Inside this package only; it leaves as `BrokerBusy`."""
 
 
+class DiskFull(StoreUnusable):
+    """The write did not fit on the disk. A smaller one may."""
+
+
 @contextmanager
 def translated(path: Path) -> Iterator[None]:
     """Turn what the driver raises inside into dibs' errors, named in `dibs.errors`."""
@@ -59,6 +63,14 @@ def translated(path: Path) -> Iterator[None]:
         yield
     except (sqlite3.Error, OSError) as error:
         raise translate(error, path) from error
+
+
+def full(path: Path) -> DiskFull:
+    """Return the error for a write that does not fit."""
+    return DiskFull(
+        f"The disk of {path} is full: nothing was stored. Free some space and retry; no job is lost. If jobs have "
+        "filled it, let workers finish them, or delete some with dibs purge or dibs dead drop."
+    )
 
 
 def replaced(path: Path) -> StoreGone:
@@ -99,6 +111,8 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     if (isinstance(error, PermissionError) or code in _DENIED) and (cause := explain_owner(path)):
         return StoreUnusable(f"Permission denied: {cause}")
+    if code == sqlite3.SQLITE_FULL or getattr(error, "errno", None) in {errno.ENOSPC, errno.EDQUOT}:
+        return full(path)
     if isinstance(error, OSError):
         return StoreUnusable(_system_text(error, path))
     name = getattr(error, "sqlite_errorname", "no code")

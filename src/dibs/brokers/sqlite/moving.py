@@ -286,7 +286,7 @@ class SqliteSink:
         refused: dict[str, str] = {}
         size = sum(len(piece.message.body) + 512 for piece in pieces)
         try:
-            with opened.connection() as connection, opened.store.write(connection, size=size):
+            with opened.connection() as connection, opened.store.write(connection, size=size, is_enqueue=True):
                 queues = {self._prefix + piece.message.queue for piece in pieces}
                 connection.executemany(ADD_QUEUE, [(queue,) for queue in queues])
                 for piece in pieces:

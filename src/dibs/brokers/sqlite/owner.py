@@ -56,14 +56,14 @@ def make_directory(path: Path, database: Path) -> None:
             os.close(descriptor)
 
 
-def open_file(path: Path) -> int:
+def open_file(path: Path, *, flags: int = 0) -> int:
     """Open a file of that directory, made empty where there is none yet."""
     with suppress(FileNotFoundError):
-        return os.open(path, _FLAGS)
+        return os.open(path, _FLAGS | flags)
     try:
         descriptor = os.open(path, _FLAGS | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:  # another process was first
-        return os.open(path, _FLAGS)
+        return os.open(path, _FLAGS | flags)
     _give_away(descriptor, path.parent)
     return descriptor
 

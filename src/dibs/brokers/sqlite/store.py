@@ -14,20 +14,22 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 from dibs.brokers.sqlite import forking, migration
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
-from dibs.brokers.sqlite.errors import FAULTS, Busy, is_busy, replaced, torn, translate, translated
+from dibs.brokers.sqlite.errors import FAULTS, Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.owner import make_directory
 from dibs.brokers.sqlite.place import check_place
+from dibs.brokers.sqlite.room import Room
+from dibs.brokers.sqlite.space import Space
 from dibs.brokers.sqlite.transactions import begin, roll_back
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
 from dibs.ledger import schema
@@ -66,6 +68,8 @@ class Store:
         #: The connections that have begun a transaction.
         self.in_transaction: set[sqlite3.Connection] = set()
         check_path(self.path, may_create=may_create, is_checked=is_checked)
+        self.space = Space(self.path)
+        self.space.make_way()
         if Path(f"{self.path}-journal").exists():  # without WAL, a writer can block readers too
             refuse_deadlock(self.path)
         with translated(self.path):
@@ -110,18 +114,25 @@ class Store:
         self._connections[connection] = seconds = min(seconds, self._timeout)
         connection.execute(f"PRAGMA busy_timeout = {int(seconds * 1000)}")
 
-    @contextmanager
-    def write(self, connection: sqlite3.Connection, *, size: int = 0) -> Iterator[None]:
+    def write(
+        self, connection: sqlite3.Connection, *, size: int = 0, is_enqueue: bool = False
+    ) -> AbstractContextManager[None]:
         """Run a write transaction: committed at the end of the block, rolled back if anything is raised.
 
         Args:
             connection: one of this store's, in no other thread's hands.
             size: about how many bytes are written, to know when a checkpoint is due.
+            is_enqueue: it stores new jobs, which must not use the disk's reserve.
 
         Raises:
             BrokerBusy: others held the write lock all the time; names them where the system can tell.
             StoreUnusable: the file or its disk; `StoreGone` if it is not the one that was opened any more.
         """
+        room = self._make_room(connection, size, is_enqueue=is_enqueue) if self.space.is_due(size) else None
+        return self._transaction(connection, size, room)
+
+    @contextmanager
+    def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
         timeout = self._patience(connection)
         deadline = time.monotonic() + timeout
         try:  # one context manager for all of it: a hand-over of one job feels each
@@ -134,7 +145,10 @@ class Store:
                     self._check_files()
                     self.check_version(connection)
                     yield
-                    connection.execute("COMMIT")
+                    if room is None:
+                        connection.execute("COMMIT")
+                    elif self.space.commit(connection, room):
+                        size = WAL_BYTES  # makes a checkpoint due
                 except BaseException:
                     roll_back(connection)
                     raise
@@ -151,7 +165,8 @@ class Store:
         """Run one statement in a write transaction of its own: one call into SQLite, where `write` makes four.
 
         Returns what the statement returns; None, with nothing done, where that is for `write` to do: another program
-        has the write lock and the connection is a hasty one, or an earlier transaction is still open.
+        has the write lock and the connection is a hasty one, an earlier transaction is still open, or the disk's
+        space must be measured.
 
         Args:
             connection: one of this store's, in no other thread's hands.
@@ -164,7 +179,7 @@ class Store:
             BrokerBusy, StoreUnusable: see `write`.
         """
         timeout = self._patience(connection)
-        if connection.in_transaction:
+        if connection.in_transaction or self.space.is_due(size):
             return None
         try:
             self.fair_lock.enter(time.monotonic() + timeout, self.path if connection in self._hasty else None)
@@ -197,7 +212,7 @@ class Store:
         try:
             self._files.sync()
         except OSError:
-            with self.write(connection):  # nobody else writes meanwhile
+            with self._transaction(connection, 0):  # nobody else writes meanwhile
                 self._files.write_again()
 
     def erase_log(self, connection: sqlite3.Connection) -> bool:
@@ -206,12 +221,12 @@ class Store:
         The first write after a complete checkpoint restarts the WAL and truncates it. A TRUNCATE checkpoint would
         be simpler, but it cannot run under the write lock that `checkpoints.py` needs.
         """
-        with self.write(connection, size=WAL_BYTES):
+        with self._transaction(connection, WAL_BYTES):
             pass  # the size makes a checkpoint due
         with self.read():
             connection.execute("PRAGMA journal_size_limit = 0")
             try:
-                with self.write(connection):
+                with self._transaction(connection, 0):
                     schema.write_version(connection)
             finally:
                 connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
@@ -269,6 +284,24 @@ class Store:
         self._files.close()
         self.fair_lock.forget()
         forking.unregister(self)
+
+    def _make_room(self, connection: sqlite3.Connection, size: int, *, is_enqueue: bool) -> Room | None:
+        """Measure the space, and free what the ballast and the WAL can spare. Refuse new jobs that do not fit."""
+        self._patience(connection)
+        room = self.space.measure(connection)
+        if room is None or self._files.find_changed() is not None:
+            return None
+        if is_enqueue:  # first: the program that filled the disk would take whatever a refused enqueue frees
+            self.space.admit(room.without_wal(), size)
+        if self.space.adjust_ballast(room, size if is_enqueue else 0):
+            room = self.space.measure(connection) or room
+        if room.needs_checkpoint or (is_enqueue and not room.admits(size)):
+            with suppress(DiskFull):
+                self.erase_log(connection)
+            room = self.space.measure(connection) or room
+        if is_enqueue:
+            self.space.admit(room, size)
+        return room
 
     def _check_files(self) -> None:
         """Raise if other files stand at the paths, or none."""
@@ -343,6 +376,7 @@ class Store:
         if isinstance(error, Busy):
             raise BrokerBusy(busy_text(self.path, timeout)) from error
         if isinstance(error, sqlite3.Error | OSError):
+            self.space.expire()
             raise translate(error, self.path) from error
         self._rescue(connection)
         raise error

@@ -1,0 +1,110 @@
+"""What a worker gives up so that a backlog drains on a full disk: history first, never a job."""
+
+from __future__ import annotations
+
+import json
+import logging
+import sqlite3
+import time
+
+from msgspec.structs import replace
+
+from dibs.brokers.sqlite.space import deleting
+from dibs.brokers.sqlite.store import Store
+from dibs.ledger import forgetting
+from dibs.model.message import now_ms
+from dibs.model.raised import CLASS_LINE, error_class, gist
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
+
+_LOG = logging.getLogger("dibs.sqlite")
+
+#: Jobs or runs that one transaction deletes.
+_AT_ONCE = 100
+#: A busy worker keeps a result for so many ms if it can, because a caller may be about to read it.
+_FRESH_MS = 60_000
+#: Seconds between two warnings.
+_WARN_EVERY = 60.0
+#: Characters that are kept of an error.
+_ERROR_LENGTH = 120
+_NO_RESULT = "the disk was full"
+
+# Served by dibs_over, in its order.
+_FINISHED = "SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended <= ? LIMIT ?"
+# Served by the primary keys.
+_DELETE = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
+_DELETE_RUNS = "DELETE FROM dibs_runs WHERE rowid IN (SELECT rowid FROM dibs_runs ORDER BY rowid LIMIT ?)"
+
+
+class Shortage:
+    """One consumer's handling of a disk that is nearly full."""
+
+    def __init__(self, store: Store, connection: sqlite3.Connection) -> None:
+        self._store = store
+        self._connection = connection
+        self._next_warning = 0.0
+
+    @property
+    def is_on(self) -> bool:
+        """Whether the last measurement found little space."""
+        room = self._store.space.room
+        return room is not None and room.is_low
+
+    def relieve(self, *, is_idle: bool) -> bool:
+        """Delete some history if that helps this worker, or lets producers enqueue again. True: there may be more."""
+        room = self._store.space.measure(self._connection)
+        if room is None or not room.is_low:
+            return False
+        if time.monotonic() >= self._next_warning:
+            self._next_warning = time.monotonic() + _WARN_EVERY
+            _LOG.warning(
+                "The disk is nearly full, so enqueues may be refused, finished jobs are deleted early, and errors "
+                "are stored without tracebacks. Free some space. path=%s",
+                self._store.path,
+            )
+        if room.is_critical:
+            return self.forget()
+        return room.can_recover and self._forget_jobs(now_ms() - (0 if is_idle else _FRESH_MS))
+
+    def forget(self) -> bool:
+        """Delete some finished jobs, or else the records of some earlier attempts. False: there were none."""
+        return self._forget_jobs(now_ms()) or deleting(self._connection, self._delete_runs, _AT_ONCE)
+
+    def _forget_jobs(self, ended: int) -> bool:
+        def delete(most: int) -> bool:
+            with self._store.write(self._connection, size=most * 256):
+                found = dict(self._connection.execute(_FINISHED, (ended, most)).fetchall())
+                if found:
+                    self._connection.execute(_DELETE, (json.dumps(list(found)),))
+                    forgetting.forget(self._connection, found.values())
+            return bool(found)
+
+        return deleting(self._connection, delete, _AT_ONCE)
+
+    def _delete_runs(self, most: int) -> bool:
+        with self._store.write(self._connection, size=most * 256):
+            return self._connection.execute(_DELETE_RUNS, (most,)).rowcount > 0
+
+
+def shorten(outcome: Outcome) -> Outcome:
+    """Return the outcome without its log and traceback. Those are in the worker's log."""
+    if isinstance(outcome, Released):
+        return outcome
+    if outcome.run is not None and outcome.run.log:
+        outcome = replace(outcome, run=replace(outcome.run, log=[]))
+    if isinstance(outcome, Dead):
+        return replace(outcome, error=_shorten_error(outcome.error))
+    if isinstance(outcome, RetryIn) and outcome.message.error:
+        return replace(outcome, message=replace(outcome.message, error=_shorten_error(outcome.message.error)))
+    return outcome
+
+
+def without_result(outcome: Outcome) -> Outcome:
+    """Return the outcome with a note in place of its result."""
+    if isinstance(outcome, Done) and outcome.result is not None:
+        return replace(outcome, result=None, note=_NO_RESULT)
+    return outcome
+
+
+def _shorten_error(text: str) -> str:
+    short, path = gist(text)[:_ERROR_LENGTH], error_class(text)
+    return short if path is None or path == error_class(short) else f"{short}{CLASS_LINE}{path}"
