@@ -1,6 +1,8 @@
 """Schedules follow the code of a deployment, and one that stands still says so."""
 
-from dibs import Every, Limit
+from contextlib import nullcontext
+
+from dibs import Every, Header, Limit
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import read_keys
@@ -60,6 +62,19 @@ def test_a_tick_gets_the_present_tags_and_keys_and_keeps_those_of_its_call(stage
     assert read_keys(stored(new)["note"].definition.template.headers) is None
     assert stage.drain(new, 1) == [FIRST]
     assert stage.runs[0].tags == {"tenant": "7", "text": "hello"}
+
+
+def test_a_tick_waits_for_a_limit_that_its_task_has_gained(stage):
+    old, new = stage.app(), stage.app(limit=Limit("api", running=1).by(Header("tenant")), tags=Header("tenant"))
+    old.schedules.put("note", MINUTELY, old.note.using(headers={"tenant": 7}).prepare())
+    stage.tick(new, minutes=1)
+    reports = []
+    new.around(lambda _: reports.append(new.broker.gate.report()) or nullcontext())
+
+    assert stage.drain(new, 1) == [FIRST]
+
+    assert stage.runs[0].tags == {"tenant": "7"}
+    assert [(limit.name, limit.tasks, limit.late_tasks) for limit in reports[0].limits] == [("api", ["note"], [])]
 
 
 def test_a_job_in_a_queue_that_a_deployment_left_behind_holds_no_tick_back(stage, caplog):
