@@ -15,6 +15,7 @@ from typing import Any
 from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover, insert, outcome_of
 from dibs.brokers.sqlite.deadlocks import file_of
 from dibs.brokers.sqlite.errors import Busy, translated
+from dibs.brokers.sqlite.savepoints import keep_open
 from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
 from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
@@ -30,6 +31,7 @@ def unwrap(given: Any) -> sqlite3.Connection:
         if hasattr(found, "exec_driver_sql"):
             if not found.in_transaction():
                 found.begin()  # otherwise its commit() does nothing, and the jobs are lost
+            keep_open(found)
             found = found.connection.dbapi_connection
     if not isinstance(getattr(found, "in_transaction", None), bool):
         raise UsageError(

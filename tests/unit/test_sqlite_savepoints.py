@@ -1,0 +1,103 @@
+"""`enqueue_in` inside a savepoint."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+import sqlalchemy
+from sqlalchemy.orm import Session
+
+from dibs import Dibs
+
+WRITE = sqlalchemy.text("INSERT INTO orders VALUES (1)")
+
+
+def invoice(order: int) -> int:
+    return order
+
+
+@pytest.fixture
+def connection(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
+        connection.execute("CREATE TABLE orders (id)")
+        yield connection
+
+
+@pytest.fixture
+def app(tmp_path, connection):
+    with closing(Dibs(f"sqlite:///{tmp_path}/shop.db?share=1")) as app:
+        yield app
+
+
+@pytest.fixture
+def enqueue(app):
+    task = app.task(invoice)
+    return lambda connection, order: app.enqueue_in(connection, [task.prepare(order)])
+
+
+@pytest.fixture
+def engine(tmp_path):
+    engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture(params=["session", "connection"])
+def session(request, engine):
+    with Session(engine) if request.param == "session" else engine.connect() as session:
+        yield session
+
+
+def stored(app, connection):
+    orders = connection.execute("SELECT count(*) FROM orders").fetchall()[0][0]
+    return orders, sorted(int(outcome.result) for outcome in app.drain())
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_the_transaction_decides_about_the_jobs_of_its_savepoints(app, enqueue, connection, session, writes, end):
+    with session.begin_nested():
+        for _ in range(writes):
+            session.execute(WRITE)
+        with session.begin_nested():
+            enqueue(session, 1)
+    with session.begin_nested():
+        enqueue(session, 2)
+    getattr(session, end)()
+
+    assert stored(app, connection) == ((writes, [1, 2]) if end == "commit" else (0, []))
+
+
+def test_a_failed_savepoint_loses_only_its_own_rows_and_jobs(app, enqueue, connection, session):
+    failing = session.begin_nested()
+    session.execute(WRITE)
+    enqueue(session, 1)
+    failing.rollback()
+    with session.begin_nested():
+        enqueue(session, 2)
+    session.commit()
+    with session.begin_nested():
+        enqueue(session, 3)
+    session.rollback()
+
+    assert stored(app, connection) == (0, [2])
+
+
+def test_in_autocommit_mode_the_savepoint_is_the_transaction(app, enqueue, connection, engine):
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as session, session.begin_nested():
+        session.execute(WRITE)
+        enqueue(session, 1)
+
+    assert stored(app, connection) == (1, [1])
+
+
+@pytest.mark.parametrize(("begin", "expected"), [("BEGIN", (0, [])), ("", (1, [1]))])
+def test_with_plain_sqlite3_the_job_shares_the_fate_of_the_rows(app, enqueue, connection, begin, expected):
+    connection.execute(begin)
+    connection.execute("SAVEPOINT part")
+    enqueue(connection, 1)
+    connection.execute(WRITE.text)
+    connection.execute("RELEASE part")
+    connection.rollback()
+
+    assert stored(app, connection) == expected
