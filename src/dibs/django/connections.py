@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from typing import Any
 
@@ -12,6 +13,7 @@ from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from dibs import CurrentJob, JobCancelled, JobTimeout
+from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
 
 #: The main thread's connections in a test run, by alias.
@@ -25,8 +27,13 @@ class ConnectionScope:
         #: The connections in a transaction of the caller of `app.drain()`, and those of a test, which may block them.
         self._spared: list[Any] = []
         self._borrowed: list[Any] = []
+        self._caches: dict[str, Any] = {}
 
     def __enter__(self) -> None:
+        self._caches = borrow_caches()
+        self._prepare()
+
+    def _prepare(self) -> None:
         if _test_connections and threading.current_thread() is not threading.main_thread():
             self._borrowed = [each for each in _test_connections.values() if each.in_atomic_block]
             for connection in self._borrowed:  # another connection would not see the test's rows
@@ -41,19 +48,25 @@ class ConnectionScope:
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         # An interrupt can leave a query unfinished without Django noticing.
-        self._release(must_close=isinstance(error, (JobTimeout, JobCancelled)))
+        is_interrupted = isinstance(error, (JobTimeout, JobCancelled))
+        self._release(must_close=is_interrupted)
+        if not is_interrupted:
+            return_caches(self._caches)
 
     async def __aenter__(self) -> None:
         # Under `sync_to_async(app.drain)`, the ORM's calls would be sent to the thread that runs this loop.
         AsyncToSync.executors.current = None
         self._thread: Any = ThreadSensitiveContext()
         await self._thread.__aenter__()  # type: ignore[no-untyped-call]
+        self._caches = borrow_caches()
         if _test_connections:
-            await sync_to_async(self.__enter__)()
+            await sync_to_async(self._prepare)()
 
     async def __aexit__(self, *raised: object) -> None:
         try:
             await sync_to_async(self._release)(must_close=True)  # the job's thread ends here
+            if not isinstance(raised[1], (JobTimeout, JobCancelled, asyncio.CancelledError)):
+                return_caches(self._caches)
         finally:
             await self._thread.__aexit__(*raised)
 
