@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
 from dibs.cli.shown import pretty
 from dibs.errors import JobFailed
+from dibs.process.threads import in_thread
 from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ class _Plain:
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
+        self._in_thread = in_thread
 
     def read_result(self, task: str | None, result: bytes) -> Any:
         """Return the JSON itself."""
