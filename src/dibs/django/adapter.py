@@ -9,7 +9,6 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
-from weakref import WeakValueDictionary
 
 from asgiref.sync import sync_to_async
 from django.tasks import Task, TaskResultStatus, task_backends
@@ -35,8 +34,6 @@ class TasksApp(DjangoApp):
         super().__init__(alias)
         #: Django's tasks as `@task` declared them, by name.
         self.django_tasks: dict[str, Task] = {}
-        #: The commit callback of each job that was enqueued in an open transaction. A rollback discards it.
-        self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._registering = threading.Lock()
         self._sender: type | None = None
         self.around(self._run)

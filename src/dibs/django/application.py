@@ -9,17 +9,26 @@ from contextlib import nullcontext
 from contextvars import copy_context
 from typing import Any
 from urllib.parse import quote
+from weakref import WeakValueDictionary
 
-from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 from msgspec.structs import force_setattr
 
-from dibs import Dibs, DibsError, Job, Prepared, Task
-from dibs.django.config import MEMORY, is_dibs, is_test_run, read_config, settings_module
+from dibs import Dibs, Job, Prepared, Task
+from dibs.django.config import (
+    MEMORY,
+    Config,
+    are_settings_loading,
+    entries,
+    is_dibs,
+    is_test_run,
+    read_config,
+    settings_module,
+)
 from dibs.django.connections import ConnectionScope
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
+from dibs.django.transactions import Transactions
 
 log = logging.getLogger("dibs.producer")
 
@@ -31,12 +40,38 @@ class DjangoApp(Dibs):
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
-        self.config = read_config(alias)
-        #: The broker that tests must not use.
-        self._real_url = self.config.url
-        super().__init__(self.config.url, find_task=self.find, **self.config.arguments)
+        #: True while `settings.py` is being imported. Until then the app only collects hooks.
+        self.awaits_settings = are_settings_loading()
+        #: The part of the settings that the app got if `settings.py` needed more than hooks.
+        self.early_config: Config | None = None
+        self.transactions = self._transactions = Transactions(lambda: self.config.database, self._is_shared)
+        #: The commit callback of each Django task that was enqueued in an open transaction. A rollback discards it.
+        self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
+        self._accepts_schedules = True
+        self._postponed: list[Callable[[], object]] = []
+        self._configure(Config() if self.awaits_settings else self._read_config())
         self.around(ConnectionScope)
-        self.add_queues(self.config.queues)
+
+    def load_settings(self) -> None:
+        """Read the settings if the app was created without them."""
+        if self.awaits_settings:
+            self._configure(self._read_config())
+            self.awaits_settings = False
+            self.early_config = self.config if are_settings_loading() else None
+            for register in self._postponed:
+                register()
+
+    def _read_config(self) -> Config:
+        if self.alias not in entries():
+            raise ImproperlyConfigured(f"TASKS has no backend {self.alias!r}; it has: {', '.join(entries())}.")
+        return read_config(self.alias)
+
+    def _configure(self, config: Config) -> None:
+        self.config = config
+        #: The broker that tests must not use.
+        self._real_url = config.url
+        super().__init__(config.url, find_task=self.find, **config.arguments)
+        self.add_queues(config.queues)
 
     def reconfigure(self) -> None:
         """Apply a changed URL, queues and transaction options. Tasks and hooks stay registered."""
@@ -52,7 +87,7 @@ class DjangoApp(Dibs):
             self.queue(name, type="quorum")
 
     def is_foreign(self, queue: str) -> bool:
-        """Tell whether a queue is another alias's. On SQLite, an app without a namespace sees those too."""
+        """Tell whether a queue is another alias's, given its name as an SQLite file stores it."""
         namespace, dot, _ = queue.partition(".")
         return bool(dot) and queue not in self.queue_names and namespace != self.alias and is_dibs(namespace)
 
@@ -65,59 +100,75 @@ class DjangoApp(Dibs):
         """Register a task whose `enqueue` follows the transaction options."""
         if function is None:
             return functools.partial(self.task, **options)
+        self.load_settings()
         with repeat_failure():
             task: Any = super().task(**options_of(function) | options)(function)
         task.__class__ = _transactional(self, task.__class__)
+        if not self._accepts_schedules and (options_of(function) | options).get("schedule") is not None:
+            log.warning("schedule does not tick; import its module in a tasks module task=%s", task.name)
         return task
+
+    def close_schedules(self) -> None:
+        """Warn of each scheduled task from now on. A worker has read the schedules before its `on_start` hooks."""
+        self._accepts_schedules = False
+
+    def on_dead(self, function: Any = None, **options: Any) -> Any:
+        """See `Dibs.on_dead`. In `settings.py`, the task is registered once its defaults are known."""
+        if function is None:
+            return functools.partial(self.on_dead, **options)
+        if self.awaits_settings:
+            self._postponed.append(functools.partial(self.on_dead, function, **options))
+            return function
+        return super().on_dead(**options)(function)
+
+    def consumer(self, queue: str, **options: Any) -> Any:
+        """See `Dibs.consumer`."""
+        self.load_settings()
+        return super().consumer(queue, **options)
+
+    def queue(self, name: str, **options: Any) -> None:
+        """See `Dibs.queue`."""
+        self.load_settings()
+        super().queue(name, **options)
+
+    def use(self, url: str | None = None, **options: Any) -> None:
+        """See `Dibs.use`."""
+        self.load_settings()
+        super().use(url, **options)
 
     def enqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """Enqueue calls now, in Django's transaction, or after its commit."""
         self._prepare_broker()
-        if (connection := self.transaction()) is None:
+        if (transaction := self.transactions.open()) is None:
             return super().enqueue_many(prepared)
-        if self.config.is_shared and self.url.startswith("sqlite:"):
-            return self.enqueue_in(connection.connection, prepared)
         calls = list(prepared)
+        ids = [call.message.id for call in calls]
+        if (connection := transaction.join(ids)) is not None:
+            return self.enqueue_in(connection, calls)
         jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]
         context = copy_context()  # `on_enqueue` must see the tenant of the call, not that of the commit
-        connection.on_commit(lambda: context.run(self._enqueue_committed, calls, jobs))
+        transaction.defer_reported(
+            lambda: context.run(self._enqueue_committed, calls, jobs), lambda: self._report_lost(jobs), ids=ids
+        )
         return jobs
 
     def _enqueue_committed(self, calls: list[Prepared[Any]], jobs: list[Job[Any]]) -> None:
-        try:
-            stored = super().enqueue_many(calls)
-        except DibsError:
-            for job in jobs:
-                log.error("enqueue failed after the transaction had committed job=%s task=%s", job.id, job.task)
-            raise
-        for job, actual in zip(jobs, stored, strict=True):
+        for job, actual in zip(jobs, super().enqueue_many(calls), strict=True):
             for field in job.__struct_fields__:  # a unique call may have been merged into another job
                 force_setattr(job, field, getattr(actual, field))
+
+    def _report_lost(self, jobs: list[Job[Any]]) -> None:
+        for job in jobs:
+            self.uncommitted.pop(job.id, None)
+            log.error("enqueue failed after the transaction had committed job=%s task=%s", job.id, job.task)
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """See `Dibs.enqueue_in`."""
         self._prepare_broker()
         return super().enqueue_in(connection, prepared)
 
-    def transaction(self) -> Any:
-        """Return the connection whose open transaction an enqueue must follow, or None."""
-        if self.config.database is None:
-            return None
-        connection = connections[self.config.database]
-        return connection if connection.in_atomic_block else None
-
-    async def in_thread(self, call: Callable[[], Any]) -> Any:
-        """Make a blocking call. It waits for Django's synchronous thread only if it must see a transaction there."""
-        if self.config.database is not None or is_test_run():
-            return await sync_to_async(call)()
-
-        def call_and_close() -> Any:
-            try:
-                return call()
-            finally:
-                connections.close_all()  # a hook or a signal receiver may have opened one
-
-        return await sync_to_async(call_and_close, thread_sensitive=False)()
+    def _is_shared(self) -> bool:
+        return self.config.is_shared and self.url.startswith("sqlite:")
 
     @property
     def broker(self) -> Any:
@@ -126,6 +177,7 @@ class DjangoApp(Dibs):
         return super().broker
 
     def _prepare_broker(self) -> None:
+        self.load_settings()
         if self.config.problem is not None:
             raise ImproperlyConfigured(self.config.problem)
         if is_test_run() and self.url == self._real_url != MEMORY:
@@ -153,6 +205,6 @@ def _transactional(app: DjangoApp, kind: type) -> type:
         return app.enqueue_many([task.prepare(*args, **kwargs)])[0]
 
     async def aenqueue(task: AnyTask, /, *args: Any, **kwargs: Any) -> Any:
-        return await app.in_thread(lambda: enqueue(task, *args, **kwargs))
+        return await app.transactions.in_thread(lambda: enqueue(task, *args, **kwargs))
 
     return type(kind.__name__, (kind,), {"enqueue": enqueue, "aenqueue": aenqueue})

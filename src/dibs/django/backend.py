@@ -73,11 +73,11 @@ class DibsBackend(BaseTaskBackend):
         (job,) = self._app.enqueue_many([prepared])
         enqueued_at = dt.datetime.fromtimestamp((prepared.message.enqueued or 0) / 1000, dt.UTC)
         result = new_result(task, job.id, enqueued_at, args, kwargs)
-        if (connection := self._app.transaction()) is None:
+        if (transaction := self._app.transactions.open()) is None:
             task_enqueued.send(type(self), task_result=result)
         else:
             announce = self._app.uncommitted[job.id] = functools.partial(self._announce, job, result=result)
-            connection.on_commit(announce)
+            transaction.after_commit(announce)
         return result
 
     def _prepare(
@@ -101,13 +101,13 @@ class DibsBackend(BaseTaskBackend):
             raise TypeError(str(error)) from None
 
     def _announce(self, job: Job[Any], result: Result) -> None:
-        self._app.uncommitted.pop(result.id, None)
-        update(result, id=job.id)
-        task_enqueued.send(type(self), task_result=result)
+        if self._app.uncommitted.pop(result.id, None) is not None:  # a failed enqueue has removed it
+            update(result, id=job.id)
+            task_enqueued.send(type(self), task_result=result)
 
     async def aenqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call `enqueue` without blocking the event loop."""
-        return await self._app.in_thread(lambda: self.enqueue(task, args, kwargs))
+        return await self._app.transactions.in_thread(lambda: self.enqueue(task, args, kwargs))
 
     def get_result(self, result_id: object) -> Any:
         """Return the current state of a job, or raise `TaskResultDoesNotExist`."""
@@ -120,13 +120,13 @@ class DibsBackend(BaseTaskBackend):
             info = _read_record(self._app.job(job_id))
         except (UnknownJob, BadName):
             raise TaskResultDoesNotExist(result_id) from None
-        if self._app.is_foreign(info.queue) or (task := self._app.django_task(info.task)) is None:
+        if (task := self._app.django_task(info.task)) is None:
             raise TaskResultDoesNotExist(result_id)
         return read_result(task, self.alias, info)
 
     async def aget_result(self, result_id: object) -> Any:
         """Call `get_result` without blocking the event loop."""
-        return await self._app.in_thread(lambda: self.get_result(result_id))
+        return await self._app.transactions.in_thread(lambda: self.get_result(result_id))
 
     def check(self, **_: object) -> list[Any]:
         """Return the messages for Django's system checks."""

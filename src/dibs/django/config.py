@@ -6,12 +6,14 @@ import dataclasses
 import os
 import re
 import sys
+import traceback
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from django.apps import apps
 from django.conf import settings
 from django.utils.module_loading import import_string
 
@@ -19,6 +21,8 @@ from dibs import BadOption, Dibs, TaskOptions, UsageError
 
 #: False before Django 6.
 HAS_TASKS = find_spec("django.tasks") is not None
+#: Whether the package `django-tasks` is the only reader of `TASKS` besides dibs.
+HAS_BACKPORT = not HAS_TASKS and find_spec("django_tasks") is not None
 MEMORY = "memory://"
 
 _APP_OPTIONS = {"namespace": str, "handover_timeout": float, "declare": bool, "unknown_task_limit": float}
@@ -156,6 +160,13 @@ def is_dibs(alias: str) -> bool:
 def settings_module() -> str:
     """Return the name of the settings module, or "" after `settings.configure()`."""
     return getattr(settings, "SETTINGS_MODULE", None) or os.environ.get("DJANGO_SETTINGS_MODULE", "")
+
+
+def are_settings_loading() -> bool:
+    """Tell whether the settings module is the caller, so that reading the settings would give a part of them."""
+    names = {"django.conf", os.environ.get("DJANGO_SETTINGS_MODULE", "django.conf")}
+    frames = traceback.walk_stack(None)
+    return not apps.loading and any(frame.f_globals.get("__name__") in names for frame, _ in frames)
 
 
 def project_directory() -> Path:

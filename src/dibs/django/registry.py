@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
 from dibs.django.application import DjangoApp
-from dibs.django.config import HAS_TASKS, entries
+from dibs.django.config import HAS_TASKS, are_settings_loading
 
 _apps: dict[str, DjangoApp] = {}
 
 
 def app_for(alias: str) -> DjangoApp:
     """Return the app of an alias. See `dibs.django.get_app`."""
-    return _apps.get(alias) or _apps.setdefault(alias, _create(alias))
+    app = _apps.get(alias) or _apps.setdefault(alias, _create(alias))
+    if app.awaits_settings and not are_settings_loading():
+        app.load_settings()
+    return app
+
+
+def all_apps() -> list[DjangoApp]:
+    """Return the apps that exist. See `app_for`."""
+    return [app_for(alias) for alias in list(_apps)]
 
 
 def _create(alias: str) -> DjangoApp:
-    if alias not in entries():
-        raise ImproperlyConfigured(f"TASKS has no backend {alias!r}; it has: {', '.join(entries())}.")
     if not HAS_TASKS:
         return DjangoApp(alias)
     from dibs.django.adapter import TasksApp  # noqa: PLC0415 -- needs Django 6

@@ -71,10 +71,10 @@ def test_a_worker_runs_one_backend_and_any_queue_that_it_names(configure, projec
     ours, other = (tasks.decline.using(backend=alias, queue_name="x").enqueue() for alias in ("default", "other"))
 
     log = project.manage(*caplog.messages[-1].partition("manage.py ")[2].split(), "--burst", "-p", "1")
-    suggested = shlex.split(re.search(r"dibs job .*", log)[0])
+    suggested = shlex.split(re.search(r"python (.* dibs job .*)", log)[1])
 
     assert (wait(other).backend, tasks.decline.get_result(ours.id).status) == ("other", "READY")
-    assert project.start("-m", *suggested, cwd=project.directory).wait(PATIENCE) == 0
+    assert project.start(*suggested).wait(PATIENCE) == 0
     assert "no money" in project.log
     with pytest.raises(TaskResultDoesNotExist):
         tasks.decline.get_result(other.id)
@@ -159,3 +159,24 @@ def test_a_star_adds_the_undeclared_queues_of_this_backend(configure, project):
 
     assert [each.refresh() or each.status for each in results] == ["SUCCESSFUL", "SUCCESSFUL", "READY"]
     assert plain.status() == "ready"
+
+
+def test_task_enqueued_follows_each_stored_job_although_callbacks_fail(project):
+    project.configure("backend['OPTIONS'] = {'on_commit': True}")
+
+    found = project.shell("""
+        from django.tasks.signals import task_enqueued
+        from billing.tasks import throw
+        seen = []
+        task_enqueued.connect(lambda task_result, **_: seen.append(task_result.args) or 1 / 0, weak=False)
+        app.on_enqueue(lambda headers: headers.update(share=1 / divisors.pop(0)))
+        divisors = [1, 0, 1]
+        try:
+            with transaction.atomic():
+                for name in ("first", "refused", "last"):
+                    throw.enqueue(name)
+        except ZeroDivisionError:
+            print(seen, len(app.jobs().jobs))
+    """)
+
+    assert found == "[['first'], ['last']] 2"

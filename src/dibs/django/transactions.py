@@ -1,0 +1,187 @@
+"""Makes dibs' writes part of Django's `atomic()` blocks.
+
+Waiting writes are ordinary `on_commit` callbacks and keep their place among the project's own. Django skips the
+callbacks after one that raises, although the data is committed. Those of dibs are then called here.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Any
+from weakref import WeakValueDictionary
+
+from asgiref.sync import sync_to_async
+from django.db import connections
+
+from dibs import BrokerBusy, BrokerUnavailable, HandoverUncertain
+from dibs.django.config import is_test_run
+
+log = logging.getLogger("dibs.producer")
+
+#: The errors that come after a whole `handover_timeout`. Each further write would wait as long again.
+_OUTAGES = (BrokerUnavailable, BrokerBusy, HandoverUncertain)
+
+
+class Transactions:
+    """The transactions that one app follows."""
+
+    def __init__(self, database: Callable[[], str | None], is_shared: Callable[[], bool]) -> None:
+        self._database = database
+        self._is_shared = is_shared
+
+    def open(self) -> Transaction | None:
+        """Return the calling thread's open transaction, which may be that of a `TestCase`."""
+        if (database := self._database()) is None or not (connection := connections[database]).in_atomic_block:
+            return None
+        if not hasattr(connection, "dibs_transactions"):
+            connection.dibs_transactions = {}
+            _rescue_callbacks(connection)
+        if self not in connection.dibs_transactions:
+            connection.dibs_transactions[self] = Transaction(connection, self._is_shared)
+        transaction: Transaction = connection.dibs_transactions[self]
+        return transaction
+
+    def current(self) -> Transaction | None:
+        """Return the open transaction, unless it is only that of a `TestCase`, which never commits."""
+        transaction = self.open()
+        blocks = transaction.connection.atomic_blocks if transaction else ()
+        return None if blocks and getattr(blocks[-1], "_from_testcase", False) else transaction
+
+    async def in_thread(self, call: Callable[[], Any]) -> Any:
+        """Make a blocking call. It waits for Django's synchronous thread only if it must see a transaction there."""
+        if self._database() is not None or is_test_run():
+            return await sync_to_async(call)()
+
+        def call_and_close() -> Any:
+            try:
+                return call()
+            finally:
+                connections.close_all()  # a hook or a signal receiver may have opened one
+
+        return await sync_to_async(call_and_close, thread_sensitive=False)()
+
+
+class Transaction:
+    """One app's writes in the present transaction of one connection.
+
+    Only Django holds the callbacks, so they disappear here when a rollback discards them.
+    """
+
+    def __init__(self, connection: Any, is_shared: Callable[[], bool]) -> None:
+        self.connection = connection
+        self._is_shared = is_shared
+        self._numbers = itertools.count()
+        self._writes: WeakValueDictionary[int, _Callback] = WeakValueDictionary()
+        self._jobs: WeakValueDictionary[str, _Callback] = WeakValueDictionary()
+
+    def defer(
+        self, write: Callable[[], object], name: str, *, ids: Collection[str] = (), changes: Sequence[Any] = ()
+    ) -> None:
+        """Call `write` after the commit. If it fails, the log names it."""
+
+        def report() -> None:
+            log.error("write failed after the transaction had committed write=%r", name)
+
+        self.defer_reported(write, report, ids=ids, changes=changes)
+
+    def defer_reported(
+        self,
+        write: Callable[[], object],
+        report: Callable[[], None],
+        *,
+        ids: Collection[str],
+        changes: Sequence[Any] = (),
+    ) -> None:
+        """Call `write` after the commit, and `report` if it fails."""
+        self._writes[next(self._numbers)] = self._add(_Callback(self, write, report, changes), ids)
+
+    def after_commit(self, call: Callable[[], object]) -> None:
+        """Call a function that does not use the broker after the commit."""
+        self._add(_Callback(self, call), ())
+
+    def join(self, ids: Collection[str]) -> object | None:
+        """Return the connection on which to store jobs, or None if they must wait for the commit.
+
+        They also wait behind a waiting write to jobs or queues: an earlier `purge` or `cancel` must not hit them.
+        """
+        if not self._is_shared() or not all(write.changes for write in self._waiting()):
+            return None
+        self._add(_Callback(self, lambda: None), ids)
+        connection: object = self.connection.connection
+        return connection
+
+    def has_job(self, job_id: str) -> bool:
+        """Tell whether this transaction enqueues the job."""
+        return job_id in self._jobs
+
+    def changes(self) -> Iterator[Any]:
+        """Yield the waiting changes of schedules, oldest first."""
+        for write in self._waiting():
+            yield from write.changes
+
+    def _waiting(self) -> Iterator[_Callback]:
+        return (write for write in self._writes.values() if not write.has_run)
+
+    def _add(self, callback: _Callback, ids: Collection[str]) -> _Callback:
+        self._jobs.update(dict.fromkeys(ids, callback))
+        self.connection.on_commit(callback)
+        return callback
+
+
+class _Callback:
+    """An `on_commit` callback of dibs. Only a write has a `report`."""
+
+    def __init__(
+        self,
+        owner: Transaction,
+        call: Callable[[], object],
+        report: Callable[[], None] | None = None,
+        changes: Sequence[Any] = (),
+    ) -> None:
+        self.owner = owner
+        self.report = report
+        self.changes = changes
+        self.has_run = self.has_met_outage = False
+        self._call = call
+
+    def __call__(self) -> None:
+        self.has_run = True
+        try:
+            self._call()
+        except BaseException as error:
+            if self.report is not None:
+                self.has_met_outage = isinstance(error, _OUTAGES)
+                self.report()
+            raise
+
+
+def _rescue_callbacks(connection: Any) -> None:
+    """Make this connection's commits call all callbacks of dibs. The first error is still the one that is raised."""
+    run = connection.run_and_clear_commit_hooks
+
+    def run_all() -> None:
+        ours = [callback for _, callback, _ in connection.run_on_commit if isinstance(callback, _Callback)]
+        try:
+            run()
+        except BaseException:
+            _run_skipped(ours)
+            raise
+
+    connection.run_and_clear_commit_hooks = run_all
+
+
+def _run_skipped(callbacks: list[_Callback]) -> None:
+    unreachable = set()
+    for callback in callbacks:
+        if not callback.has_run and callback.report is not None and callback.owner in unreachable:
+            callback.has_run = True
+            callback.report()
+        elif not callback.has_run:
+            try:
+                callback()
+            except Exception:
+                log.exception("on_commit callback failed after an earlier one had failed")
+        if callback.has_met_outage:
+            unreachable.add(callback.owner)
