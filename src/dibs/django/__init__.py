@@ -1,7 +1,7 @@
 """dibs for Django: a backend for `django.tasks`, `manage.py dibs` and the dashboard. See docs/web/django.md.
 
-The package uses only the public API of dibs. Its names load on demand: Django imports it before the settings are
-usable, and Django 5.2 has no `django.tasks`.
+With few exceptions, the package uses only the public API of dibs. Its names load on demand: Django imports it before
+the settings are usable, and Django 5.2 has no `django.tasks`.
 """
 
 from __future__ import annotations
@@ -36,5 +36,7 @@ def __getattr__(name: str) -> object:
     if name == "app":
         return get_app()
     if name == "DibsBackend":
-        return import_module("dibs.django.backend").DibsBackend
+        from dibs.django.config import HAS_BACKPORT  # noqa: PLC0415
+
+        return import_module("dibs.django.backport" if HAS_BACKPORT else "dibs.django.backend").DibsBackend
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

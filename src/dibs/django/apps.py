@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import logging
+from typing import Any
+
 from django.apps import AppConfig
 from django.core import checks
+from django.db.models.signals import post_migrate
 
-from dibs.django.checks import check_project
+from dibs import DibsError
+from dibs.django.checks import check_project, check_schedules
+from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
 from dibs.django.discovery import discover
 from dibs.django.redaction import protect_error_reports
-from dibs.django.registry import app_for
+from dibs.django.registry import all_apps, app_for
+
+log = logging.getLogger("dibs.producer")
 
 
 class DibsConfig(AppConfig):
@@ -17,9 +25,29 @@ class DibsConfig(AppConfig):
     name = "dibs.django"
     label = "dibs"
 
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        if HAS_BACKPORT:  # it needs a backend in each entry, as soon as a model imports one of its tasks
+            for entry in entries().values():
+                if entry and isinstance(entry, dict):
+                    entry.setdefault("BACKEND", "dibs.django.DibsBackend")
+
     def ready(self) -> None:
         """Register the checks and the tasks."""
         checks.register(check_project, "dibs")
+        checks.register(check_schedules, "dibs_schedules")  # slower, so most of `manage.py dibs` skips it
+        post_migrate.connect(_create_tables, sender=self)
         protect_error_reports()
         app_for("default")
+        all_apps()  # `settings.py` may have created some
         discover()
+
+
+def _create_tables(using: str, **_: object) -> None:
+    """Prepare a shared database now. Inside a request's transaction, dibs could not open it for reading."""
+    for alias in filter(is_dibs, entries()):
+        if (config := read_config(alias)).is_shared and config.database == using:
+            try:
+                app_for(alias).control.workers()
+            except DibsError as error:
+                log.warning("tables of dibs were not created database=%s error=%s", using, error)

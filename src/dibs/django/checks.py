@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import sys
 import traceback
 from collections.abc import Iterator
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
 
 from dibs import Dibs
-from dibs.django.config import HAS_TASKS, MEMORY, Config, entries, is_dibs, is_test_run, read_config
-from dibs.django.discovery import failures, tasks_modules
+from dibs.django.config import HAS_BACKPORT, HAS_TASKS, MEMORY, Config, entries, is_dibs, is_test_run, read_config
+from dibs.django.discovery import failures, import_views, tasks_modules
 from dibs.django.redaction import redact
+from dibs.django.registry import all_apps
+from dibs.django.sources import crons_without_zone, unseen_schedules
 
 
 def check_project(**_: object) -> Iterator[checks.CheckMessage]:
@@ -35,6 +39,40 @@ def check_project(**_: object) -> Iterator[checks.CheckMessage]:
     for alias in entries():
         if is_dibs(alias) if not HAS_TASKS else alias == "default" and not is_dibs(alias):
             yield from check_backend(alias)
+    for app in all_apps():
+        if app.early_config not in (None, read_config(app.alias)):
+            yield checks.Error(
+                f"The settings module uses the app before TASKS[{app.alias!r}] is complete, so its options are lost.",
+                hint="Only hooks and instrument(app) can be in the settings. Move the rest to a tasks module.",
+                id="dibs.E003",
+            )
+    for alias, entry in entries().items():
+        if HAS_BACKPORT and apps.is_installed("django_tasks") and entry.get("BACKEND") and is_dibs(alias):
+            yield checks.Warning(
+                f"The tasks of django-tasks for TASKS[{alias!r}] run at once, in the process that enqueues them.",
+                hint="On this Django, dibs runs only @app.task. If that is intended, silence this check.",
+                id="dibs.W008",
+            )
+
+
+def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
+    """Report the schedules that will not tick, or not at the time that their author probably means."""
+    if unseen := list(unseen_schedules()):
+        import_views()  # as a worker does; Django's own checks report an error
+    for name in (name for name in unseen if name not in sys.modules):
+        yield checks.Warning(
+            f"{name} declares a schedule, but workers do not import it at startup, so the schedule never ticks.",
+            hint=f"Move it to a tasks module, or add this line to one: import {name}",
+            id="dibs.W006",
+        )
+    zone, year = settings.TIME_ZONE, dt.datetime.now(dt.UTC).year
+    if zone and any(dt.datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7)):
+        for place in crons_without_zone():
+            yield checks.Warning(
+                f"The Cron at {place} ticks in UTC, but TIME_ZONE is {zone!r}.",
+                hint='Add zone=settings.TIME_ZONE, or zone="UTC" to keep its times.',
+                id="dibs.W007",
+            )
 
 
 def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
@@ -44,6 +82,14 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
         yield checks.Error(config.problem, id="dibs.E001")
     if not apps.is_installed("dibs.django") and not is_test_run():  # tests need no worker
         yield checks.Error(f"TASKS[{alias!r}] needs 'dibs.django' in INSTALLED_APPS.", id="dibs.E002")
+    if others := _unfollowed_databases(config):
+        yield checks.Warning(
+            f"TASKS[{alias!r}] follows only the transactions of DATABASES[{config.database!r}]. In a transaction of "
+            f"{' or '.join(map(repr, others))}, a job is stored at once, and survives a rollback.",
+            hint="There, enqueue with transaction.on_commit(..., using=...), or through a backend with that alias "
+            "as its 'on_commit'. Then silence this check.",
+            id="dibs.W005",
+        )
     if config.url == MEMORY:
         return
     for other in entries():
@@ -62,6 +108,21 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
                 hint="Add 'transaction_mode': 'IMMEDIATE' to the OPTIONS of that database.",
                 id="dibs.W003",
             )
+
+
+def _unfollowed_databases(config: Config) -> list[str]:
+    """Return the databases that no backend follows. A test mirror is a replica, which has no writes."""
+    if config.database is None:
+        return []
+    followed = {read_config(alias).database for alias in entries()}
+    databases: Any = settings.DATABASES
+    return [
+        name
+        for name, entry in databases.items()
+        if name not in followed
+        and entry.get("ENGINE", "django.db.backends.dummy") != "django.db.backends.dummy"
+        and not entry.get("TEST", {}).get("MIRROR")
+    ]
 
 
 def _share_queue(one: Config, other: Config) -> bool:

@@ -12,12 +12,14 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from django.apps import apps
+from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
 from dibs import BadTask
 from dibs.django.config import settings_module
 
-_OUR_IMPORT = rb"(?m)^\s*(from|import) +(dibs\b|django\.tasks\b|django import .*\btasks\b)"
+OUR_IMPORT = rb"(?m)^\s*(from|import) +(dibs\b|django\.tasks\b|django import .*\btasks\b)"
+TESTS = r"tests?$|test_|conftest$"
 
 #: The error of each `tasks` module that could not be imported.
 failures: dict[str, BaseException] = {}
@@ -31,10 +33,25 @@ def discover() -> None:
 
 def tasks_modules() -> Iterator[str]:
     """Yield the name of `tasks` in each installed app and in the package of the settings."""
-    packages = [config.name for config in apps.get_app_configs()] + [settings_module().partition(".")[0]]
-    for package in dict.fromkeys(packages):
-        if package and module_has_submodule(import_module(package), "tasks"):
+    for package in project_packages():
+        if module_has_submodule(import_module(package), "tasks"):
             yield f"{package}.tasks"
+
+
+def project_packages() -> list[str]:
+    """Return the installed apps and the package of the settings."""
+    packages = [config.name for config in apps.get_app_configs()] + [settings_module().partition(".")[0]]
+    return [package for package in dict.fromkeys(packages) if package]
+
+
+def import_views() -> Exception | None:
+    """Register the tasks that the web server imports through its URLs. Return the error if that fails."""
+    if name := getattr(settings, "ROOT_URLCONF", None):
+        try:
+            import_module(name)
+        except Exception as error:  # noqa: BLE001 -- a broken view must not stop the other tasks
+            return error
+    return None
 
 
 def _import_tree(name: str) -> None:
@@ -44,7 +61,7 @@ def _import_tree(name: str) -> None:
         failures[name] = error
         return
     for found in pkgutil.iter_modules(vars(module).get("__path__", ())):
-        if not re.match(r"_|tests?$|test_|conftest$", found.name):
+        if not re.match(f"_|{TESTS}", found.name):
             _import_tree(f"{name}.{found.name}")
 
 
@@ -54,7 +71,7 @@ def is_foreign(name: str) -> bool:
         if (spec := find_spec(name)) and spec.origin:
             file = Path(spec.origin)
             files = file.parent.rglob("*.py") if spec.submodule_search_locations else [file]
-            return not any(re.search(_OUR_IMPORT, each.read_bytes()) for each in files)
+            return not any(re.search(OUR_IMPORT, each.read_bytes()) for each in files)
     return False
 
 

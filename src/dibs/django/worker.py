@@ -51,6 +51,7 @@ def _load(alias: str, queues: list[str]) -> Dibs:
         app.add_queues(queues)
     _import_views()
     app.on_start(_require_tasks)  # only a worker needs them; the other commands must work during an outage
+    app.on_start(app.close_schedules)
     return app
 
 
@@ -59,11 +60,10 @@ def _import_views() -> None:
     from django.conf import settings  # noqa: PLC0415
     from django.db import connections  # noqa: PLC0415
 
-    if name := getattr(settings, "ROOT_URLCONF", None):
-        try:
-            import_module(name)
-        except Exception as error:  # noqa: BLE001 -- a broken view must not stop the other tasks
-            log.warning("URLs cannot be imported module=%s error=%s", name, type(error).__name__)
+    from dibs.django.discovery import import_views  # noqa: PLC0415
+
+    if error := import_views():
+        log.warning("URLs cannot be imported module=%s error=%s", settings.ROOT_URLCONF, type(error).__name__)
     connections.close_all()  # jobs may run on other threads
 
 

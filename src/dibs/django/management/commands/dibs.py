@@ -68,6 +68,8 @@ class Command(BaseCommand):
             self.print_help("manage.py", "dibs")
             return
         app = _find_app(options["backend"])
+        if args[0] in {"worker", "doctor"} and not options["skip_checks"]:
+            self.check(tags=["dibs_schedules"])
         words, worker = list(args), _worker_options(args[1:] if args[0] == "worker" else ())
         if "*" in worker.queue:
             words = ["worker", *worker.others, *["--reload"] * worker.reload]

@@ -1,0 +1,148 @@
+"""Writes inside `atomic()`, with the options `on_commit` and `database`."""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+SHARED = "backend['OPTIONS'] = {'database': 'default'}\ndatabase['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"
+ON_COMMIT = "backend['OPTIONS'] = {'on_commit': True}"
+BEFORE = {
+    "schedules": {"paused": False, "removed": False, "resumed": True},
+    "paused": ["resumed"],
+    "dead": ["dropped", "replayed"],
+    "ready": {"purged": 1},
+    "is_cancelled": False,
+    "limits": [],
+}
+AFTER = {
+    "schedules": {"added": False, "paused": True, "resumed": False},
+    "paused": ["paused"],
+    "dead": [],
+    "ready": {"default": 1, "plain": 1, "purged": 1, "replayed": 1},
+    "is_cancelled": True,
+    "limits": ["printer"],
+}
+ANSWERS = ["added", None, "requested", 1, 1, 1]
+
+
+def write_everything(project, *, is_async):
+    project.env["PYTHONPATH"] = str(Path(__file__).parents[2])
+    found = project.shell(f"""
+        from shop.writes import prepare, state, write
+        from tests.waiting import until
+        call_command("migrate", run_syncdb=True)
+        prepare()
+        until(lambda: state() == {BEFORE})
+        found = [write(is_async={is_async}, must_fail=True), state(), write(is_async={is_async}, must_fail=False)]
+        until(lambda: state() == {AFTER})
+        print(found)
+    """)
+    return ast.literal_eval(found)
+
+
+def test_every_write_follows_the_commit(project, world):
+    options = {"on_commit": True, "url": world.url, "namespace": getattr(world, "namespace", "")}
+    project.configure(f"backend['OPTIONS'] = {options}")
+
+    assert write_everything(project, is_async=False) == [ANSWERS, BEFORE, ANSWERS]
+
+
+@pytest.mark.parametrize(("settings", "is_async"), [(SHARED, False), (SHARED, True), (ON_COMMIT, True)])
+def test_so_do_the_async_forms_and_the_writes_to_a_shared_file(project, settings, is_async):
+    project.configure(settings)
+
+    assert write_everything(project, is_async=is_async) == [ANSWERS, BEFORE, ANSWERS]
+
+
+@pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
+def test_the_first_transaction_can_use_what_it_has_written(project, settings):
+    project.configure(settings)
+    project.manage("migrate", "--run-syncdb")
+
+    found = project.shell("""
+        import unittest
+        from dibs import Every, UnknownJob, UnknownQueue, UnknownSchedule
+        raises = unittest.TestCase().assertRaises
+        app.queue("new")
+        with transaction.atomic():
+            Order.objects.create()
+            app.schedules.put("kept", Every(days=1), double.prepare(1))
+            app.schedules.run("kept")
+            with transaction.atomic():
+                app.schedules.put("lost", Every(days=1), double.prepare(2))
+                lost = double.enqueue(3)
+                transaction.set_rollback(True)
+            raises(UnknownSchedule, app.schedules.pause, "lost")
+            raises(UnknownJob, lost.cancel)
+            raises(UnknownQueue, app.control.purge, "missing")
+            app.job(double.enqueue(4).id).cancel()
+        print([each.name for each in app.schedules], [int(done.result) for done in app.drain()])
+    """)
+
+    assert found == "['kept'] [2]"
+
+
+def test_a_failing_callback_loses_no_later_write(project):
+    project.configure(ON_COMMIT)
+
+    found = project.shell("""
+        from dibs import Every
+        double.using(id="taken").enqueue(1)
+        seen = []
+        try:
+            with transaction.atomic():
+                transaction.on_commit(lambda: seen.append(len(app.jobs().jobs)) or 1 / 0)
+                transaction.on_commit(lambda: seen.append("skipped by Django"))
+                double.using(id="taken").enqueue(2)
+                double.enqueue(3)
+                app.schedules.put("report", Every(days=1), double.prepare(4))
+        except ZeroDivisionError:
+            print(seen, "report" in app.schedules, [int(done.result) for done in app.drain()])
+    """)
+
+    assert found == "[1] True [2, 6]"
+
+
+def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write(project):
+    project.configure("backend['OPTIONS'] = {'on_commit': True, 'handover_timeout': 0.1}")
+
+    found = project.shell("""
+        import logging.handlers, sqlite3
+        from dibs import BrokerBusy
+        logging.getLogger("dibs.producer").addHandler(log := logging.handlers.BufferingHandler(100))
+        double.enqueue(0)
+        (other := sqlite3.connect(app.broker.location)).execute("BEGIN IMMEDIATE")
+        app.on_enqueue((attempts := []).append)
+        try:
+            with transaction.atomic():
+                double.using(id="first").enqueue(1)
+                double.using(id="second").enqueue(2)
+                app.control.pause("default")
+        except BrokerBusy:
+            print(len(attempts), [record.args[0] for record in log.buffer])
+    """)
+
+    assert found == "1 ['first', 'second', 'pause default']"
+
+
+def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
+    project.configure(ON_COMMIT)
+    project.append(
+        "shop/test_writes.py",
+        """
+        from django.test import TestCase
+        from shop.tasks import app, double, transaction
+
+        class Tests(TestCase):
+            def test_cancel(self):
+                with self.captureOnCommitCallbacks(execute=True):
+                    first, second = double.enqueue(1), double.enqueue(2)
+                assert first.cancel() == "cancelled"
+                with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
+                    assert (second.cancel(), second.status()) == ("requested", "ready")
+                assert second.status() == "cancelled"
+        """,
+    )
+
+    assert "Ran 1 test" in project.manage("test", "shop.test_writes")
