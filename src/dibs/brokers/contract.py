@@ -324,6 +324,13 @@ class Broker(Protocol):
         """The stored schedules."""
         ...
 
+    def check_storage(self) -> None:
+        """Raise a `BrokerError` if new jobs cannot be stored now. Stores no job, and waits a few seconds at most.
+
+        Held by `tests/cli/test_storage_check.py`.
+        """
+        ...
+
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at what this broker stands on, and change nothing. What is wrong stands among the facts.
 

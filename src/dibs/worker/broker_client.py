@@ -113,6 +113,11 @@ class BrokerClient:
         """Whether outcomes wait to be stored."""
         return bool(self._outcomes)
 
+    def check_storage(self) -> None:
+        """Raise if the broker cannot store new jobs. Any thread may call this."""
+        if self._broker is not None:
+            self._broker.check_storage()
+
     def timeout(self) -> float | None:
         """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:

@@ -196,6 +196,9 @@ class MemoryBroker:
         """The stored schedules."""
         return MemorySchedules(self._store)
 
+    def check_storage(self) -> None:
+        """Do nothing: it has no disk."""
+
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Say that all is as it should be: it stands on nothing."""
         del queues, is_deep
