@@ -130,4 +130,4 @@ def _system_text(error: OSError, path: Path) -> str:
         return f"{error.filename}: {error.strerror}. dibs needs it to use {path}."
     if isinstance(error, PermissionError):
         return f"{path}: {error.strerror}. This user must be able to enter and write to the directory {path.parent}."
-    return f"{path}: {error.strerror}. Check its disk, or name another file in DIBS_URL."
+    return f"{path}: {error.strerror}. Check its disk, or name another file in {url_setting()}."
