@@ -3,8 +3,14 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Offer, Order, Report
+
+#: The largest report. Amazon MQ allows messages of 512 KiB by default.
+_REPORT_BYTES = 500 * 1024
+#: The most that one more job adds to a report, and that a held job can add later, as lost and as over.
+_HOLD_BYTES, _GROWTH_BYTES = 1300, 40
 
 
 class Holdings:
@@ -16,6 +22,8 @@ class Holdings:
         self.holds: dict[str, Hold] = {}
         #: The ended tokens that no confirmed report contains.
         self.ended: set[str] = set()
+        #: The last report offered no room, only because it could name no further job.
+        self.is_full = False
         self._serial = 0
         self._declined: list[str] = []
         self._lost: set[str] = set()
@@ -39,7 +47,7 @@ class Holdings:
         hold = self.holds[token]
         if hold.keys is None or not (hold.keys.skips or hold.keys.follows):  # a follow-up's task may skip
             return False
-        self.holds[token] = msgspec.structs.replace(hold, is_over=True)
+        self.holds[token] = replace(hold, is_over=True)
         return True
 
     def end(self, token: str) -> None:
@@ -62,8 +70,19 @@ class Holdings:
         self._serial += 1
         declined, self._declined = self._declined, []
         holds = dict(self.holds)
-        return Report(self.inbox, self._serial, self.seen, offer, holds, list(self.ended), declined, list(self._lost))
+        report = Report(
+            self.inbox, self._serial, self.seen, offer, holds, list(self.ended), declined, list(self._lost)
+        )
+        room = offer.room if offer.takes else min(offer.room, _count_fitting(report))
+        self.is_full = room == 0 < offer.room
+        return report if room == offer.room else replace(report, offer=replace(offer, room=room))
 
     def confirm(self, report: Report) -> None:
         """Note that the server has stored a report."""
         self.ended.difference_update(report.ended)
+
+
+def _count_fitting(report: Report) -> int:
+    """Return how many more jobs a later report can name."""
+    size = len(msgspec.msgpack.encode(report)) + _GROWTH_BYTES * len(report.holds)
+    return max((_REPORT_BYTES - size) // _HOLD_BYTES, 0 if report.holds else 1)

@@ -34,6 +34,8 @@ _COUNT_TIMEOUT = 3.0
 _SEARCH_INTERVAL = 60.0
 #: Seconds that `override` waits to read its own entry, and between two checks.
 _ECHO_TIMEOUT, _ECHO_INTERVAL = 5.0, 0.005
+#: The ids in one cancel notice. Even the longest ids fit a server that allows messages of 512 KiB.
+_NOTICE_IDS = 1000
 
 
 class RabbitGate:
@@ -115,8 +117,9 @@ class RabbitGate:
 
         The notice keeps a later call from being merged into a cancelled job. Without a gate, the server returns it.
         """
-        notice = to_jobs(CancelNotice(list(ids), time.time_ns()), self.context.names)
-        publish = partial(publish_confirmed, envelopes=[notice])
+        listed, place = list(ids), time.time_ns()
+        notices = [CancelNotice(listed[at : at + _NOTICE_IDS], place) for at in range(0, len(listed), _NOTICE_IDS)]
+        publish = partial(publish_confirmed, envelopes=[to_jobs(notice, self.context.names) for notice in notices])
         try:
             states = self.context.producer().link.run(publish, self.context.timeout, "cancelling jobs")
         except BrokerError:  # the owner also reads the control stream
