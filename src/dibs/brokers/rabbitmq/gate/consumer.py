@@ -15,6 +15,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.health import GateHealth
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
@@ -133,7 +134,9 @@ class GatedConsumer(RabbitConsumer):
         if self._participant is None:
             from dibs.brokers.rabbitmq.gate.participant import Participant  # noqa: PLC0415 -- most apps never need it
 
-            self._participant = Participant(self._context, self._receiver.queues, self._mailbox)
+            receiver = self._receiver
+            health = GateHealth({} if receiver.roll is None else receiver.roll.errors, receiver.link)
+            self._participant = Participant(self._context, receiver.queues, self._mailbox, health)
         return self._participant
 
     def _on_control(self) -> None:

@@ -18,6 +18,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+from dibs.brokers.rabbitmq.gate.health import GateHealth
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
@@ -44,11 +45,12 @@ class GatedReceipt(HeldMessage):
 class Participant:
     """Owns the worker's two connections for the gate."""
 
-    def __init__(self, context: GateContext, queues: Sequence[str], mailbox: Mailbox) -> None:
+    def __init__(self, context: GateContext, queues: Sequence[str], mailbox: Mailbox, health: GateHealth) -> None:
         """Connect in the background. `mailbox` wakes the worker and tracks the deliveries that it has taken."""
         self._context = context
         self._queues = queues
         self._mailbox = mailbox
+        self._health = health
         #: Guards the next three attributes, which both threads write.
         self._lock = threading.RLock()
         self._arrived: deque[tuple[float, Delivery]] = deque()
@@ -65,6 +67,7 @@ class Participant:
         self.reporter = Reporter(context, self)
         self._holdings = self.reporter.holdings
         self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
+        self.link.post(health.watch, self.link)
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
         """Report these numbers from now on."""
@@ -123,10 +126,12 @@ class Participant:
             self._mailbox.mark_lost(self._receipts.values())
         elif self._coordinator is None:
             self._coordinator = Coordinator(self._context)
+            self._health.watch(self._coordinator.link)
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
         """See `Recipient.on_order`."""
         now, had_backlog = time.monotonic(), self.has_backlog
+        self._health.on_order(held=len(self._holdings.holds), is_full=self._holdings.is_full)
         with self._lock:
             if order.has_more is not None:
                 self._has_more_until = now + _HINT_LIFETIME if order.has_more or len(jobs) > self._room else 0.0
