@@ -38,17 +38,25 @@ class Candidate(Link):
         """
         #: The last error of `serve` that a lost connection did not cause.
         self.error: Exception | None = None
+        #: The `trouble` that only followed from the last resignation.
+        self._resignation: Exception | None = None
         self._role = role
         self._serve_connection = serve
         self._serving: asyncio.Task[None] | None = None
         super().__init__(address, role, on_open=self._start, on_lost=self._stop)
 
+    @property
+    def failure(self) -> Exception | None:
+        """Why it may not be serving: the lack of a connection, or the error for which it closed the last one."""
+        trouble = self.trouble
+        return (self.error or trouble) if trouble is None or trouble is self._resignation else trouble
+
     def _start(self, connection: Connection) -> None:
         self._serving = asyncio.create_task(self._serve_then_resign(connection))
 
     def _stop(self, _: BaseException) -> None:
-        if self._serving is not None:
-            self._serving.cancel()
+        if self._serving is not None and not self._serving.cancel():
+            self._resignation = self.trouble
 
     async def _serve_then_resign(self, connection: Connection) -> None:
         try:

@@ -55,7 +55,7 @@ class Standstill:
             _log.info("This part of the worker works again. part=%s", self._part)
 
     def _check(self, link: Candidate, failures: int) -> None:
-        error = link.trouble or link.error
+        error = link.failure
         failures = failures + 1 if error is not None and self._is_worker_connected() else 0
         if failures >= _CHECKS:
             self.report(errors.text_of(error))
