@@ -210,3 +210,20 @@ def test_a_slow_start_does_not_block_the_loop_and_can_be_cancelled(project):
 
     assert code == 0
     assert "no child is left" in project.log
+
+
+UWSGI = """
+    import types
+    sys.modules["uwsgi"] = types.ModuleType("uwsgi")
+    sys.executable = "/usr/bin/uwsgi"
+"""
+
+
+def test_under_uwsgi_the_worker_uses_the_python_of_the_environment(project):
+    assert project.run(UWSGI + RUN_ONE) == 0
+    assert f"ran {project.supervisors[0]}" in project.log
+
+
+def test_under_uwsgi_a_missing_python_is_named(project):
+    assert project.run(UWSGI + "    sys.prefix = sys.exec_prefix = os.getcwd()" + RUN_ONE) == 1
+    assert "Set sys.executable" in project.log.partition("dibs.errors.UsageError: ")[2]

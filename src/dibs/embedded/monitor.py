@@ -9,9 +9,10 @@ import logging
 import os
 import socket
 import subprocess
-import sys
 import threading
-from concurrent.futures import Future
+import time
+from collections.abc import Iterable
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,14 +20,20 @@ import msgspec
 
 from dibs import errors
 from dibs.embedded.discovery import worker_environment
-from dibs.embedded.protocol import STOP, Launch, Startup, encode
+from dibs.embedded.interpreter import find_interpreter
+from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
+from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
+from dibs.process.readable import is_readable
 
 log = logging.getLogger("dibs.worker")
 
 _RESTART = Backoff(first=1, limit=30)
 #: Seconds that a supervisor gets after its grace period, for stop hooks and the broker, before it is killed.
 _EXIT_TIMEOUT = 30.0
+#: Seconds that the host waits for the broker at the start, and for a detached supervisor's answer. It serves no
+#: request meanwhile, and gunicorn kills it after 30.
+_HOST_PATIENCE = 5.0
 
 
 class Monitor:
@@ -35,8 +42,16 @@ class Monitor:
     def __init__(self, launch: Launch) -> None:
         self._launch = launch
         self._directory = Path.cwd()
-        self._environment = worker_environment()
+        self._python, variables = find_interpreter()
+        self._environment = worker_environment() | variables
+        #: Done when the worker is ready, has failed, or the host has stopped waiting for the broker.
         self._started: Future[None] = Future()
+        #: Set when only the broker is missing, or `_started` is done.
+        self._imported = threading.Event()
+        self._is_connecting = False
+        #: The host is part of a running site, so it neither raises nor waits for a slow import.
+        self._is_replacement = is_replacement()
+        self._started.add_done_callback(lambda _: self._imported.set())
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._socket: socket.socket | None = None
@@ -45,17 +60,28 @@ class Monitor:
         self._thread.start()
 
     def wait_until_ready(self) -> None:
-        """Wait until the worker consumes, or raise the error that kept it from starting."""
+        """Wait until the worker consumes, or raise the mistake that kept it from starting. An outage is logged."""
+        if not self._is_replacement:
+            self._imported.wait()
+        with suppress(TimeoutError):
+            self._started.exception(_HOST_PATIENCE)
+        if (self._is_connecting or self._is_replacement) and self._end_start():
+            cause = "the broker does not answer" if self._is_connecting else "its start is slow"
+            log.warning("embedded worker is not ready and keeps trying in the background cause=%s", cause)
         self._started.result()
 
     def stop(self) -> None:
-        """Shut the worker down gracefully and wait for its exit."""
+        """Shut the worker down gracefully. Wait for its exit, unless a web server is waiting for the host's."""
         if self._is_forked:
             return
+        request = DETACH if is_recycled() else STOP
         with self._lock, suppress(OSError):  # the supervisor has exited
             self._stopping.set()
             if self._socket is not None:
-                self._socket.send(STOP)
+                self._socket.send(request)
+                if request == DETACH:
+                    is_readable(self._socket, _HOST_PATIENCE)
+                    return
         self._thread.join(min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX))
         if self._thread.is_alive() and self._process is not None:
             log.warning("embedded worker killed: it did not stop in time pid=%d", self._process.pid)
@@ -76,16 +102,30 @@ class Monitor:
         """Whether this is a forked child of the host, such as a gunicorn worker. The supervisor is not its own."""
         return os.getpid() != self._launch.host_pid
 
+    def _end_start(self, error: Exception | None = None) -> bool:
+        """Let the host continue or raise. Return False if that has happened before."""
+        try:
+            if error is None:
+                self._started.set_result(None)
+            else:
+                self._started.set_exception(error)
+        except InvalidStateError:
+            return False
+        return True
+
     def _run(self) -> None:
         failures = 0
         while True:
+            began = time.monotonic()
             try:
                 cause, failures = f"exit code {self._run_supervisor()}", 1
             except Exception as error:  # noqa: BLE001 -- raised in the host, or logged below
-                if not self._started.done():
-                    self._started.set_exception(error)
+                if self._is_replacement:
+                    self._end_start()
+                elif self._end_start(error):
                     return
-                cause, failures = str(error), failures + 1
+                has_waited = time.monotonic() - began >= _RESTART.limit  # for the broker, so no pause is needed
+                cause, failures = str(error), 1 if has_waited else failures + 1
             if self._stopping.is_set() or self._is_forked:  # under gevent, threads survive a fork
                 return
             delay = _RESTART.delay_after(failures)
@@ -108,10 +148,9 @@ class Monitor:
                     self._socket = ours
                 if self._stopping.is_set():
                     self.abort()
-                if line := reader.readline():
-                    startup = msgspec.json.decode(line, type=Startup)
-            if startup == Startup() and not self._started.done():
-                self._started.set_result(None)
+                startup = self._read_startup(reader)
+            if startup is not None and (startup.error is None or startup.is_outage):
+                self._end_start()
             code = process.wait()
         finally:
             with self._lock:
@@ -122,10 +161,22 @@ class Monitor:
             raise getattr(errors, startup.error)(startup.message)
         return code
 
+    def _read_startup(self, lines: Iterable[bytes]) -> Startup | None:
+        """Return the result of a supervisor's start, or None if it has exited without one."""
+        try:
+            for line in lines:
+                if not (startup := msgspec.json.decode(line, type=Startup)).is_connecting:
+                    return startup
+                self._is_connecting = True
+                self._imported.set()
+        finally:
+            self._is_connecting = False
+        return None
+
     def _spawn(self, descriptor: int) -> subprocess.Popen[bytes]:
         # In its own session, so that Ctrl-C reaches only the host, which decides when the block ends.
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", "dibs.worker.embedded", str(descriptor)],
+            [self._python, "-P", "-m", "dibs.worker.embedded", str(descriptor)],
             pass_fds=[descriptor],
             start_new_session=True,
             stdin=subprocess.DEVNULL,

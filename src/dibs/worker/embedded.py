@@ -5,6 +5,7 @@ Started as `python -m dibs.worker.embedded SOCKET`. `dibs.embedded.protocol` des
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import re
@@ -12,12 +13,13 @@ import signal
 import socket
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
 
 from dibs import errors
-from dibs.embedded.protocol import STOP, Launch, Startup, encode
+from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.model.url import mask
 from dibs.process.readable import is_readable
 from dibs.worker.frames import Ready
@@ -47,50 +49,74 @@ def main(host: socket.socket) -> int:
     host.setblocking(True)
     with host.makefile("rb", buffering=0) as reader:  # a buffer could swallow STOP
         launch = msgspec.json.decode(reader.readline(), type=Launch)
-    threading.Thread(target=_watch_host, args=(host, launch.host_pid), name="dibs-host-watcher", daemon=True).start()
     is_ready = False
 
-    def report_ready(ready: Ready) -> None:
+    def report_import(ready: Ready) -> None:
+        _check_registered(launch, ready)
+        _send(host, Startup(is_connecting=True))
+
+    def report_ready(_: Ready) -> None:
         nonlocal is_ready
-        if missing := sorted(set(launch.tasks) - set(ready.tasks)):
-            raise errors.UnknownTask(
-                f"Importing the app does not register {', '.join(missing)}. Define tasks at the top level of a "
-                'module, outside functions and `if __name__ == "__main__":`.'
-            )
-        if missing := sorted(set(launch.hooks) - set(ready.hooks)):
-            raise errors.UsageError(
-                f"Importing the app does not register the hook {missing[0]}, so jobs would run without it. "
-                "Register hooks at the top level of a module."
-            )
         is_ready = True
         _send(host, Startup())
 
     try:
         options = _read_options(launch)
         configure_logging(options.app, options.url, as_json=options.logs_json)
-        Supervisor(options, on_ready=report_ready).run()
+        supervisor = Supervisor(options, on_import=report_import, on_ready=report_ready)
+        watched = (host, launch.host_pid, supervisor.stop_listening)
+        threading.Thread(target=_watch_host, args=watched, name="dibs-host-watcher", daemon=True).start()
+        supervisor.run()
     except errors.DibsError as error:
         if is_ready:
             log.critical("%s", mask(str(error)))
         else:
             public = next(kind for kind in type(error).__mro__ if kind.__module__ == errors.__name__)
-            _send(host, Startup(public.__name__, mask(str(error))))
+            _send(host, Startup(public.__name__, mask(str(error)), is_outage=_is_outage(error)))
         return 1
     return 0
 
 
-def _watch_host(host: socket.socket, pid: int) -> None:
+def _check_registered(launch: Launch, ready: Ready) -> None:
+    if missing := sorted(set(launch.tasks) - set(ready.tasks)):
+        raise errors.UnknownTask(
+            f"Importing the app does not register {', '.join(missing)}. Define tasks at the top level of a "
+            'module, outside functions and `if __name__ == "__main__":`.'
+        )
+    if missing := sorted(set(launch.hooks) - set(ready.hooks)):
+        raise errors.UsageError(
+            f"Importing the app does not register the hook {missing[0]}, so jobs would run without it. "
+            "Register hooks at the top level of a module."
+        )
+
+
+def _is_outage(error: errors.DibsError) -> bool:
+    """Tell whether the broker is unreachable or busy, or its disk is full or failing."""
+    cause = error.__cause__
+    return (
+        isinstance(error, errors.BrokerUnavailable | errors.BrokerBusy | errors.HandoverUncertain)
+        or getattr(cause, "errno", None) in {errno.ENOSPC, errno.EDQUOT}
+        or getattr(cause, "sqlite_errorname", "").startswith(("SQLITE_FULL", "SQLITE_IOERR"))
+    )
+
+
+def _watch_host(host: socket.socket, pid: int, stop_listening: Callable[[], None]) -> None:
     """Turn the host's requests, and its death, into the signals that stop a supervisor.
 
     The socket stays open if the host dies while its forked children live, so the parent's pid is checked too.
     """
     with suppress(ConnectionError):  # the host died with unread data
-        while os.getppid() == pid:
+        while os.getppid() == pid or is_readable(host, 0.0):
             if is_readable(host, _HOST_CHECK_INTERVAL):
-                if host.recv(1) != STOP:
+                if (request := host.recv(1)) not in {STOP, DETACH}:
                     break
                 # systemd may already have sent SIGTERM to every process. A second one would end the grace period.
                 os.kill(os.getpid(), signal.SIGHUP)
+                if request == DETACH:
+                    stop_listening()
+                    with suppress(OSError):  # the host has not waited
+                        host.shutdown(socket.SHUT_WR)
+                    return
     os.kill(os.getpid(), signal.SIGTERM)
     os.kill(os.getpid(), signal.SIGINT)  # two signals of one kind could arrive as one
 
