@@ -10,6 +10,7 @@ from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.gate import merge
 from dibs.brokers.memory.store import Store
 from dibs.ledger.life import JobInfo
+from dibs.model.merging import HeaderWarnings, find_dropped
 from dibs.model.message import Message, now_ms
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.members import Member
@@ -39,6 +40,7 @@ class MemoryScheduler:
 
     def __init__(self, store: Store, member: Member) -> None:
         self.is_caught_up = False
+        self._header_warnings = HeaderWarnings()
         self._store = store
         with store.open():
             store.schedulers[self] = member
@@ -68,7 +70,8 @@ class MemoryScheduler:
         """See `Jobs.enqueue`."""
         if not self._store.find(job.id):
             entry = Entry(job, next(self._store.numbers))
-            if merge(self._store, entry) is not None:
+            if (job_id := merge(self._store, entry)) is not None:
+                self._header_warnings.log(find_dropped(job, self._store.entries[job_id].message.headers))
                 return None
             self._store.add(entry)
         return job.id

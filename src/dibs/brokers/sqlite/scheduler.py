@@ -21,6 +21,7 @@ from dibs.brokers.sqlite.wake import Board
 from dibs.errors import BrokerError
 from dibs.ledger import tables
 from dibs.ledger.life import JobInfo
+from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message, now_ms
 from dibs.schedules.members import Member
 
@@ -58,6 +59,7 @@ class SqliteScheduler:
         self._member = member
         self._worker = worker
         self._prefix = prefix
+        self._header_warnings = HeaderWarnings()
         self._has_joined = False
         self._members: list[Member] = []
         #: The ids of the workers that the declared schedules were last compared with.
@@ -99,7 +101,8 @@ class SqliteScheduler:
         self._connection.execute(ADD_QUEUE, (queue,))
         rows.insert(self._connection, [rows.to_row(job, self._prefix)])
         self._enqueued.append(queue)
-        if parking.admit(self._connection, [job]):
+        if merged := parking.admit(self._connection, [job]):
+            self._header_warnings.log(merged.dropped)
             return None
         rows.store_bodies(self._connection, [job])
         rows.store_tags(self._connection, [job])
