@@ -65,7 +65,7 @@ DRIVERS = {
     "sentry_sdk": ("dibs.sentry",),
     "pytest": ("dibs.pytest_plugin",),
     "sqlalchemy": ("dibs.brokers.sqlite.savepoints",),
-    **dict.fromkeys(("django", "asgiref"), ("dibs.django",)),
+    **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file. Its gate spools large jobs to one.
