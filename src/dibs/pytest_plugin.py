@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
-    from _pytest.terminal import TerminalReporter
-
     from dibs.testing import Sandbox
 
 _SECTION = "dibs failures"
@@ -42,7 +40,7 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> None:
         request.getfixturevalue(name)
 
 
-def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """List the jobs that failed in tests that passed. pytest shows no log for those."""
     passed = {report.nodeid for report in terminalreporter.getreports("passed")}
     lines = [
