@@ -131,6 +131,7 @@ def test_unevaluated_work_is_done_with_a_warning(make, caplog):
     assert isinstance(outcome, Done)
     assert "WARNING task returned work that was never evaluated" in line
     assert "never evaluated" in caplog.text
+    assert "was not finished" in outcome.note
     assert run(work, private=True)[1] == []
 
 

@@ -218,6 +218,9 @@ class Call(msgspec.Struct, frozen=True):
         reason = _OF_PRIVATE if is_private else clip_error(f"{error}{where}")
         if lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:
             run = self._warn(_UNEVALUATED, lazy[0], run)
+            reason += (
+                "" if is_private else f" The work in this {lazy[0]} was not finished; finish it inside the task."
+            )
         else:
             run = self._warn(_NOT_KEPT, reason, run)
         return Done(None, f"The result is not kept{':' if is_private else '.'} {reason}", run)
