@@ -21,6 +21,8 @@ from dibs.worker.options import WorkerOptions, usable_cpus
         ({"grace": -1.0}, "--grace -1.0"),
         ({"grace": float("inf")}, "--grace inf"),
         ({"grace": float("nan")}, "--grace nan"),
+        ({"max_jobs": 2**64}, "--max-jobs 18446744073709551616"),
+        ({"max_memory": 2**64}, "--max-memory 18446744073709551616"),
     ],
     ids=str,
 )

@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from dibs.errors import BadOption
+from dibs.model.message import LONGEST_DELAY
 
 #: Seconds that running jobs get to finish after SIGTERM: less than the 30 s that Kubernetes waits by default.
 GRACE = 25.0
@@ -67,10 +68,14 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption(f"-p {self.processes}: a worker can have at most {_MOST_EXECUTORS:,} executors.")
         if not 0 <= self.grace < math.inf:
             raise BadOption(f"--grace {self.grace}: must be 0 seconds or more.")
+        msgspec.structs.force_setattr(self, "grace", min(self.grace, LONGEST_DELAY))
         if self.max_jobs is not None and self.max_jobs < 1:
             raise BadOption(f"--max-jobs {self.max_jobs}: must be 1 or more.")
         if self.max_memory is not None and self.max_memory < 1:
             raise BadOption(f"--max-memory {self.max_memory}: must be 1 MB or more.")
+        for flag, number in (("--max-jobs", self.max_jobs), ("--max-memory", self.max_memory)):
+            if number is not None and number >= 2**64:  # the frame to an executor cannot carry it
+                raise BadOption(f"{flag} {number}: must be below 2**64. Omit it for no limit.")
         if self.max_memory is not None and not Path("/proc/self/statm").exists():
             raise BadOption("--max-memory: this system does not report how much memory a process uses (no /proc).")
 
