@@ -568,7 +568,8 @@ class Dibs:
             AppNotFound: the worker cannot import the app. The message has the traceback.
             UnknownTask, UsageError: importing the app does not register one of its tasks, or one of its hooks.
             BadOption, UnknownQueue: an option is invalid.
-            BadURL, BrokerError: the broker is `memory://`, or cannot be used.
+            BadURL, BrokerError: the broker is `memory://`, or refuses this app. An outage is only logged: entering
+                returns after 5 seconds, and the worker keeps trying.
         """
         from dibs.embedded.worker import EmbeddedWorker  # noqa: PLC0415 -- keeps `import dibs` light
 
