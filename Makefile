@@ -13,6 +13,7 @@ PYTEST := $(BIN)/python -m pytest
 MANY := --durations=10 -n 5 --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 4 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
+OLDER_SENTRY := sentry-2.78.0
 CLUSTER := tests/crash/test_rabbit_cluster.py
 MISSING := .releases/missing
 
@@ -24,7 +25,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-django newest-python test-releases check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-releases check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -52,6 +53,11 @@ test-python: newest-python ## Run the quick tests on the newest Python and SQLit
 
 test-django: system newest-python ## Run the Django tests on the newest Python and Django (needs micromamba)
 	.releases/$(NEWEST_PYTHON)/bin/python -m pytest -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
+
+test-sentry: $(VENV)/.installed-dev newest-python ## Run the Sentry tests with version 2 of its SDK (needs micromamba)
+	@tools/releases $(OLDER_SENTRY)
+	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) .releases/$(NEWEST_PYTHON)/bin/python -m pytest -q -n 3 --dist loadfile \
+		-m "not rabbitmq" $$(find tests -name test_sentry.py) $(ARGS)
 
 test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
 	$(PYTEST) $(CLUSTER)
