@@ -81,6 +81,7 @@ class Dog(msgspec.Struct, tag=True):
 class User(pydantic.BaseModel):
     name: str
     _token: str = ""
+    _helper: object = pydantic.PrivateAttr(default_factory=object)
 
 
 class Admin(User):
@@ -171,6 +172,7 @@ def test_a_subclass_inside_a_pydantic_model_is_found():
         (list[int], (1, 2)),
         (Sequence[dt.date], (DAY,)),
         (set[int], [1, 1]),
+        (collections.namedtuple("Range", "low high", defaults=[9]), [1]),
         (frozenset[dt.date], {DAY, DAY.replace(day=2)}),
         (list[float], [1, 2.5]),
         (dt.date, "2026-05-01"),

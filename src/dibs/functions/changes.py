@@ -110,14 +110,14 @@ class _Comparison:
             self._compare_record(path, sent, received, shape, names)
         elif isinstance(sent, dt.datetime) and isinstance(received, dt.datetime) and _has_zone_rules(sent):
             self.changes.append((path, "a datetime will keep its UTC offset but lose its time zone", _ZONE))
-        elif type(sent) is type(received) and _differs(sent, received):
+        elif type(sent) is type(received) and _has_equality(type(sent)) and _differs(sent, received):
             self.changes.append((path, "the value will be different", _RECOMPUTE))
 
     def _compare_items(self, path: Path, sent: Any, received: Any, shape: _Shape) -> None:
         if not isinstance(received, _SEQUENCES):
             return
-        if len(sent) != len(received) and not isinstance(received, set | frozenset):
-            self.changes.append((path, "the number of items will change", _CONVERT))
+        if len(sent) > len(received) and not isinstance(received, set | frozenset):
+            self.changes.append((path, "some items will be lost", _CONVERT))
         elif SCALARS.issuperset(map(type, sent)) and list(sent) == list(received):
             return
         elif isinstance(received, set | frozenset):  # it has another order, so only equal items can be paired
@@ -130,7 +130,7 @@ class _Comparison:
                     self.changes.append((path, change, _CONVERT))
                     return
         else:
-            for index, (item, arriving) in enumerate(zip(sent, received, strict=True)):
+            for index, (item, arriving) in enumerate(zip(sent, received, strict=False)):
                 self._add(path, ("index", index), item, arriving, _inner(shape, index))
 
     def _compare_dict(self, path: Path, sent: dict[Any, Any], received: Any, shape: _Shape) -> None:
@@ -203,6 +203,11 @@ def _key_change(sent: Any, received: Any, shape: _Shape) -> tuple[str, str] | No
 
 def _differs(sent: Any, received: Any) -> bool:
     return bool(sent != received and sent == sent)  # noqa: PLR0124 -- a Decimal may be NaN
+
+
+def _has_equality(kind: Any) -> bool:
+    """Tell whether two objects of this class can be equal. A lock or a client that each object creates cannot."""
+    return kind.__eq__ is not object.__eq__
 
 
 def _has_zone_rules(moment: dt.datetime) -> bool:
