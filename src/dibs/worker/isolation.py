@@ -237,6 +237,10 @@ class Traced:
         if self._function in os.supports_fd:
             os.supports_fd.add(self)
 
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Call the original function."""
+        return self._function(*args, **kwargs)
+
     def __reduce__(self) -> str:
         return self._name
 
@@ -250,7 +254,7 @@ class _Announced(Traced):
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         self._note(args[0] if args else kwargs.get("signalnum"))
-        return self._function(*args, **kwargs)
+        return super().__call__(*args, **kwargs)
 
 
 def _loop_slot() -> Any:

@@ -68,9 +68,6 @@ class Leftovers:
 
     def trace_pools(self) -> None:
         """Follow the calls of the pools that the app has imported. Later ones count as threads or processes."""
-        if "asyncio" in sys.modules:
-            import concurrent.futures.thread  # noqa: F401, PLC0415 -- asyncio imports it on first use
-
         for module, name in _POOLS.items():
             if module in sys.modules:
                 self._trace_pool(getattr(sys.modules[module], name))
@@ -168,7 +165,7 @@ class _Spawning(Traced):
         self._spawn = spawn
 
     def __call__(self, *args: Any, **kwargs: Any) -> int:
-        return self._spawn(functools.partial(self._function, *args, **kwargs), self._name != "system")
+        return self._spawn(functools.partial(super().__call__, *args, **kwargs), self._name != "system")
 
 
 def _is_in_anyio_thread(watch: object) -> bool:
