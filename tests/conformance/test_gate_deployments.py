@@ -84,7 +84,6 @@ def test_a_limit_stays_while_an_old_worker_declares_it(shop):
 
     assert isinstance(runner.begin(shop.start(first).message), Call)
     shop.stop(old)
-    shop.app.broker.gate.override("api", None)
     shop.end(first)
     outcome = runner.begin(shop.start(second).message)
 
