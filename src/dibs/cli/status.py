@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, find_workers, open_app, print_json, read_queue, require_queues
 from dibs.cli.shown import count
+from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.text.escaping import visible
 from dibs.text.spelling import did_you_mean
@@ -23,7 +24,8 @@ _PATIENCE = 1.0
 
 _DESCRIPTION = """\
 Print "ok" or "not ok", the numbers of workers and jobs, and the queues that
-are paused or have no consumer. A paused queue is ok.
+are paused or have no consumer. A paused queue is ok. A broker that cannot store
+jobs is not, and --check then exits with 1.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
@@ -60,11 +62,27 @@ def run(options: argparse.Namespace) -> int:
         check_queue_name(name)
     with open_app(options, patience=_PATIENCE) as app:
         status = _look(app, options.names)
+        can_store = _can_store(app)  # last: an alarm blocks the connection that asks
+    status["ok"] = status["ok"] and can_store
     if options.json:
         print_json(status)
     else:
         print(_line(status))
-    return 0 if status["ok"] or not options.check else UNATTENDED
+    if status["ok"] or not options.check:
+        return 0
+    return UNATTENDED if can_store else 1
+
+
+def _can_store(app: Dibs) -> bool:
+    """Tell whether the broker can store a job, and print the cause if it cannot."""
+    try:
+        app.broker.check_storage()
+    except AccessRefused:
+        return True  # a monitoring user may lack the permission to publish
+    except BrokerError as error:
+        print(visible(f"dibs: Cannot store jobs: {error}"), file=sys.stderr)
+        return False
+    return True
 
 
 def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:

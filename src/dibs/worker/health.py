@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from contextlib import suppress
@@ -25,6 +26,8 @@ from dibs.worker.frames import Ready
 from dibs.worker.shutdown import Shutdown
 from dibs.worker.snapshots import SnapshotPublisher
 
+log = logging.getLogger("dibs.worker")
+
 #: Seconds after which a loop that does not turn counts as stuck. A broker may keep one waiting for some.
 STUCK_AFTER = 15.0
 #: Seconds for which what the broker counted is shown again.
@@ -43,6 +46,7 @@ class Health:
         self._turned = time.monotonic()
         self._ages = QueueAges(now_ms())
         self._depths: QueueCounts | None = None
+        self._storage = StorageCheck(client)
         #: An executor has imported the app and accepts jobs.
         self.has_executor = False
 
@@ -71,6 +75,12 @@ class Health:
         if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
         return self.has_executor and bool(self._depths.ask())
+
+    def find_obstacle(self) -> str | None:
+        """Return why the worker is not ready, for a client without authentication; None if it is ready."""
+        if not self.is_ready:
+            return "not connected, or shutting down"
+        return None if self._storage.passes() else "the broker cannot store jobs; the worker's log has the cause"
 
     def page(self) -> str:
         """Return all metrics, as Prometheus reads them."""
@@ -103,6 +113,39 @@ class Health:
         """Let go of the broker."""
         if self._depths is not None:
             self._depths.close()
+
+
+class StorageCheck:
+    """Whether the broker can store a job. The answer is at most some seconds old, and each change is logged."""
+
+    def __init__(self, client: BrokerClient) -> None:
+        self._client = client
+        self._lock = threading.Lock()
+        self._asked = -_FRESH
+        self._has_passed = True
+
+    def passes(self) -> bool:
+        """Return False if the broker refuses, or if another thread's check hangs."""
+        if not self._lock.acquire(timeout=_PATIENCE):
+            return False
+        try:
+            if time.monotonic() - self._asked >= _FRESH:
+                self._has_passed = self._ask()
+                self._asked = time.monotonic()
+            return self._has_passed
+        finally:
+            self._lock.release()
+
+    def _ask(self) -> bool:
+        try:
+            self._client.check_storage()
+        except BrokerError as error:
+            if self._has_passed:
+                log.error("not ready: the broker cannot store jobs: %s", error)
+            return False
+        if not self._has_passed:
+            log.info("ready: the broker stores jobs again")
+        return True
 
 
 class QueueCounts:

@@ -139,16 +139,15 @@ class _Handler(BaseHTTPRequestHandler):
             case "/metrics":
                 self._answer(200, health.page(), CONTENT_TYPE)
             case "/healthz":
-                self._tell(is_so=health.is_well, yes="ok", no="the supervisor is not responding")
+                is_well = health.is_well
+                self._answer(200 if is_well else 503, "ok\n" if is_well else "the supervisor is not responding\n")
             case "/readyz":
-                self._tell(is_so=health.is_ready, yes="ready", no="not connected, or shutting down")
+                obstacle = health.find_obstacle()
+                self._answer(503 if obstacle else 200, f"{obstacle or 'ready'}\n")
             case _:
                 self._answer(404, "Not found. The paths are /metrics, /healthz and /readyz.\n")
 
     do_HEAD = do_GET  # noqa: N815 -- the base's own word
-
-    def _tell(self, *, is_so: bool, yes: str, no: str) -> None:
-        self._answer(200 if is_so else 503, f"{yes if is_so else no}\n")
 
     def _answer(self, status: int, text: str, content_type: str = "text/plain; charset=utf-8") -> None:
         body = text.encode()
