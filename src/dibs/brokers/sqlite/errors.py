@@ -69,7 +69,7 @@ def full(path: Path) -> DiskFull:
     """Return the error for a write that does not fit."""
     return DiskFull(
         f"The disk of {path} is full: nothing was stored. Free some space and retry; no job is lost. If jobs have "
-        "filled it, let workers finish them, or delete some with dibs purge or dibs dead drop."
+        f"filled it, let workers finish them, or delete some with {command('purge')} or {command('dead drop')}."
     )
 
 

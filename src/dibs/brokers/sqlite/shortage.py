@@ -22,6 +22,8 @@ _LOG = logging.getLogger("dibs.sqlite")
 _AT_ONCE = 100
 #: A busy worker keeps a result for so many ms if it can, because a caller may be about to read it.
 _FRESH_MS = 60_000
+#: Seconds between two searches that find only such results, and so read all of them.
+_SEARCH_EVERY = 1.0
 #: Seconds between two warnings.
 _WARN_EVERY = 60.0
 #: Characters that are kept of an error.
@@ -41,7 +43,7 @@ class Shortage:
     def __init__(self, store: Store, connection: sqlite3.Connection) -> None:
         self._store = store
         self._connection = connection
-        self._next_warning = 0.0
+        self._next_warning = self._next_search = 0.0
 
     @property
     def is_on(self) -> bool:
@@ -63,7 +65,11 @@ class Shortage:
             )
         if room.is_critical:
             return self.forget()
-        return room.can_recover and self._forget_jobs(now_ms() - (0 if is_idle else _FRESH_MS))
+        if not room.can_recover or (not is_idle and time.monotonic() < self._next_search):
+            return False
+        has_found = self._forget_jobs(now_ms() - (0 if is_idle else _FRESH_MS))
+        self._next_search = 0.0 if has_found else time.monotonic() + _SEARCH_EVERY
+        return has_found
 
     def forget(self) -> bool:
         """Delete some finished jobs, or else the records of some earlier attempts. False: there were none."""
