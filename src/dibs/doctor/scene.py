@@ -171,6 +171,9 @@ def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     except AccessRefused as error:  # an app without schedules needs no permission for them
         facts = msgspec.structs.replace(scene.facts, not_asked=[*scene.facts.not_asked, f"schedules: {error}"])
         return msgspec.structs.replace(scene, facts=facts)
+    if scene.tasks is None and broker.capabilities.lists_queues and any("." in queue.name for queue in scene.queues):
+        not_asked = [*scene.facts.not_asked, "the schedules of apps with a namespace: pass --app for each"]
+        scene = msgspec.structs.replace(scene, facts=msgspec.structs.replace(scene.facts, not_asked=not_asked))
     has_ledger = scene.facts.has_jobs and scene.unread is None
     stored = {record.name for record in records}
     records += [Record.new(each, scene.now) for each in scene.declared if each.name not in stored]
