@@ -12,6 +12,10 @@ from dibs.schedules import stalls
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_time, status_of
+from dibs.text.commands import command
+
+#: The most names in one suggested command.
+_MOST_REMOVED = 10
 
 
 def check(scene: Scene) -> Iterator[Finding]:
@@ -29,7 +33,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(asleep), 'schedule')} will not tick: {_names(asleep)}.",
             why="No worker both declares them and consumes their queue. Remove those that are obsolete.",
-            mend=scene.worker_command(asleep[0].queue),
+            mend=_mend_idle(scene, asleep),
         )
     failing: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
     for schedule in enabled:
@@ -42,9 +46,7 @@ def check(scene: Scene) -> Iterator[Finding]:
             severity="warning",
             what=f"{count(len(alike), 'failing schedule')}: {_names(alike)}.",
             why=f"The error of {alike[0].name!r} is: {alike[0].error}",
-            mend=scene.worker_command(alike[0].queue)
-            if kind == "unserved"
-            else scene.command("schedules show", alike[0].name),
+            mend=_mend_failing(scene, kind, alike[0]),
         )
     if enabled:
         yield from report_too_old(scene.workers, "schedules", "They enqueue no ticks.")
@@ -52,7 +54,7 @@ def check(scene: Scene) -> Iterator[Finding]:
 
 def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
     _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
-    mend = scene.worker_command(queue)
+    mend = _mend_idle(scene, schedules)
     if all(map(is_too_old, scene.workers)):
         why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
     elif any(each.is_asleep for each in schedules):
@@ -70,6 +72,32 @@ def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Fin
         why=why,
         mend=mend,
     )
+
+
+def _mend_idle(scene: Scene, schedules: Sequence[ScheduleInfo]) -> str:
+    """Return a command that the present app accepts. A stored schedule can name a queue of an earlier deployment."""
+    if scene.tasks is None:
+        return scene.worker_command(schedules[0].queue)
+    declared = {each.name: each.template.queue for each in scene.declared}
+    if wanted := next((each for each in schedules if each.name in declared or not each.is_asleep), None):
+        queue = declared.get(wanted.name, wanted.queue)
+        return scene.worker_command(queue if queue in scene.named else None)
+    remove = scene.command("schedules remove", *(each.name for each in schedules[:_MOST_REMOVED]))
+    return f"{remove}  # not declared by this app; if another app declares them, start its worker instead"
+
+
+def _mend_failing(scene: Scene, kind: str, schedule: ScheduleInfo) -> str:
+    queue = schedule.queue
+    if kind == "skipping" and any(each.name == queue and each.is_paused for each in scene.queues):
+        return scene.command("resume", queue)
+    if kind != "unserved":
+        return scene.command("schedules show", schedule.name)
+    if scene.tasks is None or queue in scene.named:
+        return scene.worker_command(queue)
+    if schedule.task in scene.tasks:
+        return f"{scene.worker_command(queue)}  # add app.queue({queue!r}), or put the schedule with another queue"
+    start = command("worker", "module:app", q=queue, url=scene.url)
+    return f"{start}  # with the app that has task {schedule.task!r}; if there is none, remove the schedule"
 
 
 def _names(schedules: Sequence[ScheduleInfo]) -> str:
