@@ -83,3 +83,11 @@ def test_alternating_outcomes_do_not_widen_the_list(shell, app):
     store(app, record("slow", ticks=TICKS[-2:] * 5))
 
     assert " 1 skipped, 1 done, 1 skipped, 1 done, … " in shell.ok("schedules").out
+
+
+def test_an_empty_list_without_an_app_says_that_namespaces_are_left_out(shell):
+    with closing(shell.open()) as app:
+        store(app, record("daily"))
+        app.schedules.remove("daily")
+
+    assert "no schedules (those of an app with a namespace need --app)" in shell.ok("schedules").out

@@ -123,7 +123,8 @@ def list_schedules(options: argparse.Namespace) -> int:
     if any(each.error for each in found):
         rows = [row | {"error": cut(each.error or "-", _ERROR_WIDTH)} for row, each in zip(rows, found, strict=True)]
     print(location)
-    print_table(rows, f"no {options.status} schedules" if options.status else "no schedules")
+    empty = f"no {options.status} schedules" if options.status else "no schedules"
+    print_table(rows, empty if options.app else f"{empty} (those of an app with a namespace need --app)")
     return 0
 
 
