@@ -328,11 +328,10 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return ResultPending(f"{self._name()} has not finished {waited}. {reason}".rstrip(), id=self.id)
 
     def _unknown(self) -> UnknownJob:
-        return UnknownJob(
-            f"No job {self.id!r} in {self._source.broker.location}. It was never enqueued there, or its "
-            "record was removed.",
-            id=self.id,
-        )
+        cause = "It was never enqueued there, or its record was removed."
+        if self.task and self._handed_over is None:  # only a job from a transaction has no time of handover
+            cause = "Its transaction has not committed, or its record was removed."
+        return UnknownJob(f"No job {self.id!r} in {self._source.broker.location}. {cause}", id=self.id)
 
     def _name(self) -> str:
         return f"Job {self.id}" + (f" of task {self.task}" if self.task else "")
