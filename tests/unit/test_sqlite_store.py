@@ -136,7 +136,7 @@ def test_read_only_is_said_so(target: str) -> None:
         world.path.chmod(0o444)
         script = (
             # All is imported before: another user may not read where Python lies.
-            "import os, urllib.parse, dibs.brokers.sqlite\n"
+            "import os, shlex, urllib.parse, dibs.brokers.sqlite\n"
             "from dibs.brokers import connect\nfrom tests.waiting import job\n"
             "if os.getuid() == 0: os.setuid(65534)  # to root nothing is read-only\n"
             f"connect({world.url!r}).send([job('a')])"
@@ -156,7 +156,7 @@ def test_a_directory_that_may_not_be_entered_is_said_so() -> None:
         closed.mkdir(mode=0o000)
         script = (
             # All is imported before: another user may not read where Python lies.
-            "import os, urllib.parse, dibs.brokers.sqlite\n"
+            "import os, shlex, urllib.parse, dibs.brokers.sqlite\n"
             "from dibs.brokers import connect\nfrom tests.waiting import job\n"
             "if os.getuid() == 0: os.setuid(65534)  # root may enter everything\n"
             f"broker = connect('sqlite:///{closed}/dibs.db')\nprint(broker.examine().store.trouble)\n"
