@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable, Iterable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from typing import Any
 from urllib.parse import quote
@@ -14,13 +14,12 @@ from weakref import WeakValueDictionary
 from django.core.exceptions import ImproperlyConfigured
 from msgspec.structs import force_setattr
 
-from dibs import Dibs, Job, Prepared, Task
+from dibs import BrokerError, Dibs, Job, Prepared, Task
 from dibs.django.config import (
     MEMORY,
     Config,
     are_settings_loading,
     entries,
-    is_dibs,
     is_test_run,
     read_config,
     settings_module,
@@ -86,11 +85,6 @@ class DjangoApp(Dibs):
         for name in set(names) - self.queue_names:
             self.queue(name, type="quorum")
 
-    def is_foreign(self, queue: str) -> bool:
-        """Tell whether a queue is another alias's, given its name as an SQLite file stores it."""
-        namespace, dot, _ = queue.partition(".")
-        return bool(dot) and queue not in self.queue_names and namespace != self.alias and is_dibs(namespace)
-
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module."""
         import_by_name(name)
@@ -144,6 +138,8 @@ class DjangoApp(Dibs):
         calls = list(prepared)
         ids = [call.message.id for call in calls]
         if (connection := transaction.join(ids)) is not None:
+            if not self._queues.is_declared and any("." in call.message.queue for call in calls):
+                transaction.after_commit(self._claim_queues)
             return self.enqueue_in(connection, calls)
         jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]
         context = copy_context()  # `on_enqueue` must see the tenant of the call, not that of the commit
@@ -151,6 +147,11 @@ class DjangoApp(Dibs):
             lambda: context.run(self._enqueue_committed, calls, jobs), lambda: self._report_lost(jobs), ids=ids
         )
         return jobs
+
+    def _claim_queues(self) -> None:
+        """Record that the queues with a dot are this app's. That needs the lock which the transaction held."""
+        with suppress(BrokerError):  # the jobs are stored, and the next enqueue tries again
+            self._declared_broker()
 
     def _enqueue_committed(self, calls: list[Prepared[Any]], jobs: list[Job[Any]]) -> None:
         for job, actual in zip(jobs, super().enqueue_many(calls), strict=True):

@@ -161,6 +161,26 @@ def test_a_star_adds_the_undeclared_queues_of_this_backend(configure, project):
     assert plain.status() == "ready"
 
 
+@pytest.mark.parametrize("options", [{}, {"database": "default"}])
+def test_a_star_takes_a_queue_with_a_dot_but_no_other_namespace(project, options):
+    project.configure(f"""
+        backend |= {{"QUEUES": [], "OPTIONS": {options}}}
+        TASKS["other"] = backend | {{"OPTIONS": backend["OPTIONS"] | {{"namespace": "staging"}}}}
+    """)
+    project.shell("""
+        from billing.tasks import echo
+        for alias, queue in [("other", "default"), ("default", "mail.high")]:
+            with transaction.atomic():
+                echo.using(backend=alias, queue_name=queue).enqueue(1)
+    """)
+
+    log = project.manage("dibs", "worker", "-q", "*", "--burst", "-p", "1")
+
+    assert "mail.high" in log
+    assert "staging" not in log
+    assert log.count("finished echo SUCCESSFUL") == 1
+
+
 def test_task_enqueued_follows_each_stored_job_although_callbacks_fail(project):
     project.configure("backend['OPTIONS'] = {'on_commit': True}")
 

@@ -159,9 +159,8 @@ def _undeclared_queues(app: DjangoApp) -> list[str]:
     try:
         # On RabbitMQ, only an app without queues takes the names from the ledger.
         with closing(Dibs(app.url, **app.config.arguments)) as bare:
-            bare._connection.shows_all_apps = True  # noqa: SLF001 -- an undeclared queue may have a dot
             names = {queue.name for queue in bare.control.queues()} - app.queue_names
-            jobs = [job for name in names if not app.is_foreign(name) for job in bare.jobs(queue=name, limit=1).jobs]
+            jobs = [job for name in names for job in bare.jobs(queue=name, limit=1).jobs]
     except DibsError as error:
         raise CommandError(f"-q '*' cannot list the queues. {error}") from None
     return [job.queue for job in jobs if job.task in app.tasks or apps.get_containing_app_config(job.task or "")]
