@@ -26,6 +26,16 @@ def test_a_database_that_no_backend_follows_gets_a_warning(project):
     assert sorted(found) == [("audit", "'orders'"), ("default", "'orders'")]
 
 
+def test_a_followed_database_without_autocommit_gets_a_warning(project):
+    project.configure("""
+        DATABASES["manual"] = database | {"AUTOCOMMIT": False}
+        TASKS["manual"] = backend | {"OPTIONS": {"on_commit": "manual"}}
+        backend["OPTIONS"] = {"on_commit": True}
+    """)
+
+    assert re.findall(r"\(dibs.W009\) TASKS\['(\w+)'\]", project.manage("check")) == ["manual"]
+
+
 @pytest.mark.parametrize(("zone", "lines"), [("Europe/London", ["4", "5"]), ("Etc/UTC", [])])
 def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, zone, lines):
     project.configure(f"TIME_ZONE = {zone!r}")

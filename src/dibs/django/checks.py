@@ -90,6 +90,14 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
             "as its 'on_commit'. Then silence this check.",
             id="dibs.W005",
         )
+    databases: Any = settings.DATABASES
+    if config.database is not None and not databases[config.database].get("AUTOCOMMIT", True):
+        yield checks.Warning(
+            f"TASKS[{alias!r}] follows DATABASES[{config.database!r}], whose AUTOCOMMIT is off. Django then runs no "
+            "on_commit callbacks, so the writes that wait for a commit are lost.",
+            hint="Remove 'AUTOCOMMIT' from that database, or 'on_commit' and 'database' from the backend's OPTIONS.",
+            id="dibs.W009",
+        )
     if config.url == MEMORY:
         return
     for other in entries():
@@ -99,7 +107,6 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
                 hint="Give them different QUEUES, or a different 'namespace' in OPTIONS.",
                 id="dibs.W002",
             )
-    databases: Any = settings.DATABASES
     if config.is_shared:
         mode = databases[config.database].get("OPTIONS", {}).get("transaction_mode")
         if str(mode).upper() not in {"IMMEDIATE", "EXCLUSIVE"}:
