@@ -98,13 +98,13 @@ class Dibs:
     ) -> None:
         if namespace:
             check_queue_name(namespace)
-        self.namespace = namespace
+        self.namespace = namespace or ""  # None, as from `os.environ.get`
         self.unknown_task_limit = check_seconds(
             "unknown_task_limit", unknown_task_limit, 0, FINITE, "0 seconds or more, and finite"
         )
         self.may_declare = declare
         self._connection = LazyBroker(
-            url, namespace=namespace, handover_timeout=handover_timeout, may_declare=declare
+            url, namespace=self.namespace, handover_timeout=handover_timeout, may_declare=declare
         )
         self._tasks: dict[str, AnyTask] = {}
         #: The tasks that no worker can import, until their first job has had its warning.

@@ -155,3 +155,11 @@ def test_an_empty_tuple_makes_a_task_unique_whatever_its_arguments_are(app):
     task = app.task(name="work", unique=())(work)
 
     assert task.enqueue(1).id == task.enqueue(2).id
+
+
+def test_a_namespace_of_none_is_no_namespace(tmp_path):
+    url = f"sqlite:///{tmp_path}/dibs.db"
+    with closing(Dibs(url, namespace=None)) as unset, closing(Dibs(url)) as plain:
+        jobs = [add_sync(each).enqueue(7) for each in (unset, plain)]
+
+    assert jobs[0].id == jobs[1].id
