@@ -94,6 +94,8 @@ def _check_names(option: str, given: object) -> Sources:
     is_unique = option == "unique="
     if not (names or is_unique) or not all(isinstance(name, str | Header) for name in names):
         by_hand = " For a key of your own, call using(key=...)." if is_unique else ""
+        if is_unique and any(name is True for name in names):
+            by_hand = ' True must stand alone, so name the parameters, as in unique=("order_id", Header("tenant")).'
         raise BadOption(
             f"{option} takes the name of a parameter, a Header or a tuple of them, not {given!r:.80}.{by_hand}"
         )

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 import pytest
 from msgspec.structs import replace
 
-from dibs import BadArguments, Dibs, Every, Header, current_job
+from dibs import BadArguments, BadOption, Dibs, Every, Header, current_job
 from dibs.model.keys import DRAFT, read_keys
 from tests.conformance.asking import drain_until, found
 from tests.conformance.gated import API, Shop, work
@@ -155,6 +155,12 @@ def test_an_empty_tuple_makes_a_task_unique_whatever_its_arguments_are(app):
     task = app.task(name="work", unique=())(work)
 
     assert task.enqueue(1).id == task.enqueue(2).id
+
+
+@in_memory
+def test_true_beside_a_header_is_refused_with_the_way_out(app):
+    with pytest.raises(BadOption, match="name the parameters"):
+        add_sync(app, unique=(True, TENANT))
 
 
 def test_a_namespace_of_none_is_no_namespace(tmp_path):
