@@ -3,10 +3,12 @@
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from dibs import Limit, RetryIn
 from dibs.execution.run import Call
 from dibs.model.keys import read_keys
+from dibs.model.message import now_ms
 from tests.conformance.gated import API, Shop, work
 from tests.waiting import receive
 
@@ -76,10 +78,31 @@ def test_jobs_get_the_limit_of_a_task_that_was_loaded_without_declaring_it(shop,
     assert shop.info(name).late_tasks == []
 
 
+@pytest.mark.parametrize("limit", [None, Limit("own", running=3), API.by("key")], ids=["none", "another", "by"])
+def test_jobs_follow_a_task_that_changes_its_part_in_a_declared_limit(shop, limit):
+    shop.consume("other", api=1)
+    shop.until(lambda: shop.find("api"))
+    shared = shop.app.task(name="shared", limit=API)(work)
+    jobs = [shared.enqueue(key) for key in range(3)]
+
+    running = start(shop, deploy(shop, "shared", limit=limit), 3)
+
+    assert {(each.id, each.attempt) for each in running} == {(job.id, 1) for job in jobs}
+
+
+@pytest.mark.parametrize("world", ["memory"], indirect=True)
+def test_an_old_executor_keeps_the_declared_limit_of_a_newer_producer(shop):
+    message = shop.limited.prepare(1).message
+    old = deploy(shop, "limited")
+
+    assert isinstance(old.begin(replace(message, enqueued=now_ms() + 1)), Call)
+
+
 def test_a_limit_stays_while_an_old_worker_declares_it(shop):
     old = shop.consume("other", api=1)
     shop.until(lambda: shop.find("api"))
     first, second = (shop.limited.enqueue(1) for _ in range(2))
+    deploy(shop, "both")
     runner = deploy(shop, "limited")
 
     assert isinstance(runner.begin(shop.start(first).message), Call)

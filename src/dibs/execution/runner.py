@@ -14,7 +14,7 @@ from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
 from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.lazy import DecoratedBody
-from dibs.execution.outdated_limits import replace_outdated_limit
+from dibs.execution.outdated_limits import OutdatedLimits
 from dibs.execution.run import Call
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
@@ -53,6 +53,7 @@ class Runner:
         self._unknown_task_limit = unknown_task_limit
         #: The tasks whose modules are completely imported.
         self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
+        self._limits = OutdatedLimits(task._key_rule for task in tasks.values())  # noqa: SLF001
         self._loading = threading.RLock()
         self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
@@ -69,7 +70,7 @@ class Runner:
         try:
             args, kwargs = task.signature.decode(message.body)
             rule = task._key_rule  # noqa: SLF001 -- not part of the public interface
-            keyed = replace_outdated_limit(message, rule, (args, kwargs)) if KEYS in message.headers else None
+            keyed = self._limits.update(message, rule, (args, kwargs)) if KEYS in message.headers else None
             if keyed is None and rule is not None:
                 keyed = rule.complete(message, (args, kwargs))
             if keyed is not None:
