@@ -17,8 +17,8 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
 
     ours = {name for name in imported - files.keys() if belongs_to(name, "dibs")}
     assert ours == {"dibs", "dibs.dashboard", "dibs.current"}
-    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {"_connection", "_transactions"}
-    assert source.count("SLF001") == 1  # so ruff refuses the private members of other objects
+    assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == {"_transactions"}
+    assert "SLF001" not in source  # so ruff refuses the private members of other objects
 
 
 def test_a_worker_in_another_directory_finds_the_file_and_the_tasks(project):

@@ -138,7 +138,7 @@ class DjangoApp(Dibs):
         calls = list(prepared)
         ids = [call.message.id for call in calls]
         if (connection := transaction.join(ids)) is not None:
-            if not self._queues.is_declared and any("." in call.message.queue for call in calls):
+            if any("." in call.message.queue for call in calls):
                 transaction.after_commit(self._claim_queues)
             return self.enqueue_in(connection, calls)
         jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]
@@ -151,7 +151,7 @@ class DjangoApp(Dibs):
     def _claim_queues(self) -> None:
         """Record that the queues with a dot are this app's. That needs the lock which the transaction held."""
         with suppress(BrokerError):  # the jobs are stored, and the next enqueue tries again
-            self._declared_broker()
+            _ = self.broker  # declares the queues that are new
 
     def _enqueue_committed(self, calls: list[Prepared[Any]], jobs: list[Job[Any]]) -> None:
         for job, actual in zip(jobs, super().enqueue_many(calls), strict=True):
