@@ -146,3 +146,21 @@ def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
     )
 
     assert "Ran 1 test" in project.manage("test", "shop.test_writes")
+
+
+@pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
+def test_reading_a_job_before_the_commit_names_the_transaction(project, settings):
+    project.configure(settings)
+    project.manage("migrate", "--run-syncdb")
+
+    found = project.shell("""
+        from dibs import UnknownJob
+        with transaction.atomic():
+            for job in (double.enqueue(1), app.job("other")):
+                try:
+                    job.status()
+                except UnknownJob as error:
+                    print("transaction" in str(error).rpartition(". ")[2], end=" ")
+    """)
+
+    assert found.split() == ["True", "False"]
