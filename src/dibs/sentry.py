@@ -11,7 +11,8 @@ import logging
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, cast
 
 from dibs.app import Dibs
 from dibs.current import RUNNING, CurrentJob, current_job, message_of
@@ -36,6 +37,10 @@ if TYPE_CHECKING:
 _TASK = "dibs.sentry.report"
 #: The scope of the current run. Whether a failure is final is decided after the scope has ended.
 _SCOPE: ContextVar[sentry_sdk.Scope] = ContextVar("dibs-sentry-scope")
+#: An exception's attribute for the run that has sent it. The SDK's deduplication differs by version and context.
+_CAPTURED = "_dibs_captured"
+#: The parts of an event that hold no values of a job.
+_NEUTRAL_KEYS = ("event_id", "timestamp", "sdk", "modules")
 
 
 def instrument(app: Dibs) -> None:
@@ -78,53 +83,80 @@ def _drop_django_line(event: Event, hint: Hint) -> Event | None:
 def _isolate(job: CurrentJob) -> closing[ExitStack]:
     """Give the run its own breadcrumbs, and tag the events that the task captures itself."""
     stack = ExitStack()
-    _SCOPE.set(stack.enter_context(_scope_for(job, job.attempt)))
+    scope = stack.enter_context(_scope_for(job, job.attempt))
+    scope.add_event_processor(partial(_note_exception, job, is_private=_is_private()))  # threads inherit the scope
+    _SCOPE.set(scope)
     return closing(stack)  # `contextmanager` must not see the exception: it fails on a frozen one
+
+
+def _note_exception(job: CurrentJob, event: Event, hint: Hint, *, is_private: bool) -> Event:
+    """Mark an exception that has an event. In a private job, remove the values from an event that the SDK made."""
+    error = hint.get("exc_info", (None, None))[1]
+    if error is None:
+        return event
+    vars(error)[_CAPTURED] = (job.id, job.attempt)
+    values = event.get("exception", {}).get("values", ())
+    # The SDK's integrations, such as those for threads and asyncio, call the exceptions that they see unhandled.
+    if is_private and any((each.get("mechanism") or {}).get("handled") is False for each in values):
+        neutral = {key: value for key, value in event.items() if key in _NEUTRAL_KEYS}
+        return cast("Event", neutral | _event(job, job.attempt, type(error).__qualname__, ""))
+    return event
 
 
 @contextmanager
 def _scope_for(job: CurrentJob | DeadJob, attempt: int) -> Iterator[sentry_sdk.Scope]:
     tags: Mapping[str, object] = {} if _is_private() else job.tags
-    own = {"dibs.job_id": job.id, "dibs.task": job.task or "none", "dibs.queue": job.queue, "dibs.attempt": attempt}
     with sentry_sdk.isolation_scope() as scope:
         scope.clear_breadcrumbs()
         scope.set_transaction_name(job.task or job.queue)
-        for name, value in {**tags, **own}.items():
+        for name, value in {**tags, **_tags(job, attempt)}.items():
             scope.set_tag(name, str(value))
         yield scope
 
 
 def _report_exception(job: CurrentJob, error: BaseException) -> None:
     try:
-        if _is_private() or _SCOPE.get(None) is None:  # a time limit can end a run before its scope begins
-            with _scope_for(job, job.attempt):
-                _capture(job, type(error).__qualname__, "")
-        else:
-            with use_isolation_scope(_SCOPE.get()):
-                sentry_sdk.capture_exception(error)
-            # With this mark, version 3 drops the event of another job that raises the same object.
-            vars(error).pop("_handled_by_sentry", None)
+        if vars(error).get(_CAPTURED) != (job.id, job.attempt):
+            _capture_exception(job, error)
+        vars(error).pop(_CAPTURED, None)  # a replay can raise the same object
         _flush()
     except Exception:  # the job's outcome must still be stored
         logging.getLogger("dibs.job").warning("failure was not sent to Sentry job=%s", job.id, exc_info=True)
 
 
+def _capture_exception(job: CurrentJob, error: BaseException) -> None:
+    if _is_private() or _SCOPE.get(None) is None:  # a time limit can end a run before its scope begins
+        with _scope_for(job, job.attempt):
+            sentry_sdk.capture_event(_event(job, job.attempt, type(error).__qualname__, ""))
+    else:
+        # With this mark, version 3 drops the event if another job has raised the same object.
+        vars(error).pop("_handled_by_sentry", None)
+        with use_isolation_scope(_SCOPE.get()):
+            sentry_sdk.capture_exception(error)
+
+
 def _report_death(dead: DeadJob) -> None:
     with _scope_for(dead, dead.attempts) as scope:
         scope.set_tag("dibs.reason", dead.reason)
-        _capture(dead, f"Job {dead.reason}", "" if _is_private() else mask(gist(dead.error)))
+        text = "" if _is_private() else mask(gist(dead.error))
+        sentry_sdk.capture_event(_event(dead, dead.attempts, f"Job {dead.reason}", text))
     _flush()
 
 
-def _capture(job: CurrentJob | DeadJob, kind: str, text: str) -> None:
-    """Send an event without a stack, which Sentry groups by task and kind."""
-    sentry_sdk.capture_event(
-        {
-            "level": "error",
-            "fingerprint": ["dibs", job.task or job.queue, kind],
-            "exception": {"values": [{"type": kind, "value": text}]},
-        }
-    )
+def _event(job: CurrentJob | DeadJob, attempt: int, kind: str, text: str) -> Event:
+    """Return an event without a stack, which Sentry groups by task and kind."""
+    return {
+        "level": "error",
+        "transaction": job.task or job.queue,
+        "tags": _tags(job, attempt),
+        "fingerprint": ["dibs", job.task or job.queue, kind],
+        "exception": {"values": [{"type": kind, "value": text}]},
+    }
+
+
+def _tags(job: CurrentJob | DeadJob, attempt: int) -> dict[str, str]:
+    task = job.task or "none"
+    return {"dibs.job_id": job.id, "dibs.task": task, "dibs.queue": job.queue, "dibs.attempt": str(attempt)}
 
 
 def _is_private() -> bool:

@@ -102,3 +102,18 @@ def test_the_death_of_an_on_dead_job_is_reported_but_not_that_of_a_report(app, e
 
     assert [event["tags"]["dibs.task"] for event in events] == ["alert"]
     assert len(outcomes) == 3
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_an_exception_that_the_task_has_captured_is_not_sent_again(app, events, private):
+    @app.task(name="charge", retries=0, private=private)
+    def capture():
+        error = ValueError()
+        sentry_sdk.capture_exception(error)
+        raise error
+
+    capture.enqueue()
+
+    app.drain()
+
+    assert [event["tags"]["dibs.task"] for event in events] == ["charge"]

@@ -23,8 +23,8 @@ class Waiting(sentry_sdk.Transport):
             while self.events:
                 print(json.dumps(self.events.pop(0)), file=file)
 
-def init():
-    sentry_sdk.init(transport=Waiting(), release="test", auto_enabling_integrations=False)
+def init(**options):
+    sentry_sdk.init(transport=Waiting(), release="test", auto_enabling_integrations=False, **options)
 
 instrument(app)
 """
@@ -96,3 +96,57 @@ def test_a_worker_without_a_client_says_so_once(project, setup, cause):
 
     warnings = [line for line in log.splitlines() if "WARNING" in line and "Sentry" in line]
     assert [cause in line for line in warnings] == ([True] if cause else [])
+
+
+CAUGHT_BY_THE_SDK = """
+import threading
+from sentry_sdk.integrations.asyncio import enable_asyncio_integration
+
+def keep(event, hint):
+    with open(HOME / "contents", "a") as file:
+        print(json.dumps(event, default=str), file=file)
+    return event
+
+@app.on_start
+async def start():
+    init(before_send=keep)
+    enable_asyncio_integration()
+
+def decline(card):
+    sentry_sdk.set_tag("card", card)
+    sentry_sdk.add_breadcrumb(message=card)
+    raise ValueError(card)
+
+async def adecline(card):
+    decline(card)
+
+@app.task(retries=0)
+async def public(card):
+    await asyncio.gather(adecline(card))
+
+@app.task(retries=0, private=True)
+async def gathered(card):
+    await asyncio.gather(adecline(card))
+
+@app.task(retries=0, private=True)
+def threaded(card):
+    threading.excepthook = lambda raised: None
+    thread = threading.Thread(target=decline, args=[card])
+    thread.start()
+    thread.join()
+    sentry_sdk.flush()
+"""
+
+
+@pytest.mark.slow
+def test_an_exception_that_the_sdk_catches_is_one_event_without_private_values(project):
+    project.write(SENTRY + CAUGHT_BY_THE_SDK)
+    cards = {"public": "shown-1", "gathered": "hidden-1", "threaded": "hidden-2"}
+    jobs = {name: project.enqueue(name, card, is_private=name != "public") for name, card in cards.items()}
+
+    project.burst()
+
+    contents = (project.folder / "contents").read_text()
+    assert events(project) == [[job.id, f"jobs.{name}"] for name, job in jobs.items()]
+    assert "shown-1" in contents
+    assert "hidden-" not in contents
