@@ -170,3 +170,40 @@ def test_a_thread_that_outlasts_a_time_limit_dies_with_its_executor_and_the_outc
         executor = project.call("export")
 
         assert not is_alive(executor)
+
+
+@pytest.mark.parametrize("way", ["pool", "forkserver"])
+def test_a_cancelled_job_waits_for_its_work_in_a_helper_that_an_earlier_job_started(project, way):
+    source = """
+        import functools
+
+        @functools.cache
+        def pool():
+            from concurrent.futures import ThreadPoolExecutor
+            return ThreadPoolExecutor(1)
+
+        @task
+        def export(way, script):
+            if way == "pool":
+                pool().submit(os.system, script)
+            else:
+                import multiprocessing
+                multiprocessing.get_context(way).Process(target=os.system, args=[script]).start()
+            while not (HOME / "ended").exists():
+                time.sleep(0.01)
+            (HOME / "ended").unlink()
+    """
+    project.write(source)
+
+    with project.worker() as worker:
+        project.call("export", way, "touch ended")
+        job = project.enqueue("export", way, "touch began; until [ -e go ]; do sleep 0.05; done; touch ended")
+        until((project.folder / "began").exists)
+        job.cancel()
+        until(lambda: "left work running" in worker.log or job.info().status == "cancelled")
+        status = job.info().status
+        (project.folder / "go").touch()
+        until(lambda: job.info().status == "cancelled")
+
+    assert status == "running"
+    assert (project.folder / "ended").exists()

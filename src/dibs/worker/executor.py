@@ -75,7 +75,7 @@ class Executor:
             if self.gevent is None and self.slots > 1 and not self.needs_loop:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
-        self.leftovers.trace_pools()
+        self.leftovers.trace_imported()
         listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
         name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001

@@ -35,7 +35,6 @@ _LEFT = "a timed-out or cancelled job left work running, and keeps its slot and 
 _INTERVAL = 0.1
 #: The number of noted processes up to which ended ones are not removed.
 _FEW = 256
-_POOLS = {"concurrent.futures.thread": "ThreadPoolExecutor", "concurrent.futures.process": "ProcessPoolExecutor"}
 #: Set while a pool accepts a call. A thread or process that starts then belongs to the pool, not to the run.
 _IS_SUBMITTING = ContextVar("dibs-submitting", default=False)
 
@@ -59,6 +58,12 @@ class Leftovers:
         #: The executor's child processes by pid, each with the run that started it, if one did.
         self._owners: dict[int, _Started | None] = {}
         self._most_owners = _FEW
+        #: The classes to follow once the app has imported them, by module and name.
+        self._untraced = {
+            ("concurrent.futures.thread", "ThreadPoolExecutor"): self._trace_pool,
+            ("concurrent.futures.process", "ProcessPoolExecutor"): self._trace_pool,
+            ("multiprocessing.process", "BaseProcess"): self._trace_process,
+        }
         self._trace_threads()
         functions = [(os, name) for name in ("fork", "posix_spawn", "posix_spawnp", "system")]
         for module, name in [*functions, (_posixsubprocess, "fork_exec")]:
@@ -66,11 +71,15 @@ class Leftovers:
         if "subprocess" in sys.modules:
             vars(sys.modules["subprocess"])["_fork_exec"] = _posixsubprocess.fork_exec
 
-    def trace_pools(self) -> None:
-        """Follow the calls of the pools that the app has imported. Later ones count as threads or processes."""
-        for module, name in _POOLS.items():
-            if module in sys.modules:
-                self._trace_pool(getattr(sys.modules[module], name))
+    def trace_imported(self) -> None:
+        """Follow the pools and `multiprocessing` if they are imported.
+
+        After an import inside a task, the first call counts through the thread or process that it starts.
+        """
+        for module, name in self._untraced.copy():
+            found = getattr(sys.modules.get(module), name, None)
+            if found is not None and (trace := self._untraced.pop((module, name), None)) is not None:
+                trace(found)
 
     def delays(self, watch: object, task: str, number: int, outcome: Outcome) -> Iterator[float]:
         """Yield the seconds to sleep until an interrupted run has no leftovers."""
@@ -113,6 +122,7 @@ class Leftovers:
         return None if watch is None or _IS_SUBMITTING.get() else self._runs.setdefault(watch, _Started())
 
     def _spawn(self, start: Callable[[], int], returns_pid: bool) -> int:
+        self.trace_imported()
         started = self._here()
         if started is not None and started.first_process is None:
             started.first_process = ticks_since_boot()
@@ -131,6 +141,7 @@ class Leftovers:
 
         @functools.wraps(original)
         def start(thread: threading.Thread) -> None:
+            self.trace_imported()
             is_shared = thread.daemon or thread.name.startswith("dibs-")
             if not is_shared and (started := self._here()) is not None:
                 started.threads.add(ref(thread, started.threads.discard))
@@ -155,6 +166,20 @@ class Leftovers:
             return call
 
         pool.submit = submit
+
+    def _trace_process(self, kind: Any) -> None:
+        """Follow `multiprocessing`, whose fork server starts processes without a call in the executor."""
+        original = kind.start
+
+        def start_and_get_pid(process: Any) -> Any:
+            original(process)
+            return process.pid
+
+        @functools.wraps(original)
+        def start(process: Any) -> None:
+            self._spawn(functools.partial(start_and_get_pid, process), returns_pid=True)
+
+        kind.start = start
 
 
 class _Spawning(Traced):
