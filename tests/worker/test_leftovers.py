@@ -207,3 +207,23 @@ def test_a_cancelled_job_waits_for_its_work_in_a_helper_that_an_earlier_job_star
 
     assert status == "running"
     assert (project.folder / "ended").exists()
+
+
+def test_a_process_that_a_function_forks_beside_async_tasks_exits_with_status_0(project):
+    source = """
+        import multiprocessing
+
+        @task
+        async def idle(): ...
+
+        @task
+        def convert():
+            process = multiprocessing.get_context("fork").Process(target=int)
+            process.start()
+            process.join()
+            return process.exitcode
+    """
+    project.write(source)
+
+    with project.worker():
+        assert project.call("convert") == 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, TypeVar
@@ -31,6 +31,8 @@ def serve_on_loop(executor: Executor) -> None:
     with executor.line.reading, asyncio.Runner() as runner:
         loop = runner.get_loop()
         forks = _ForkGuard(loop)
+        # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
+        os.register_at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
         serving = loop.create_task(_Loop(executor).serve())
         serving.add_done_callback(lambda _: loop.stop())
         while not serving.done():
