@@ -119,3 +119,21 @@ def test_lines_for_a_stalled_reader_are_dropped_and_counted(pipe):
 
     assert (end_of_torn_line, line) == (b"", b"xxx")
     assert json.loads(notice)["lines"] == 3
+
+
+def output_of(source):
+    """Run `source` with both streams on one pipe."""
+    source = f"import sys\nfrom dibs.worker.shared_pipe import keep_lines_whole\nkeep_lines_whole()\n{source}"
+    return subprocess.check_output([sys.executable, "-c", source], stderr=subprocess.STDOUT)
+
+
+def test_a_long_printed_text_waits_for_its_line_break():
+    output = output_of("print('x' * 20_000, end=''); print('{}', file=sys.stderr); print()")
+
+    assert output.splitlines() == [b"{}", b"x" * 20_000]
+
+
+def test_a_json_line_does_not_continue_the_line_of_a_progress_bar():
+    output = output_of("for _ in 'ab': print('#', end='', flush=True)\nfor _ in 'ab': print('{}', file=sys.stderr)")
+
+    assert output == b"##\n{}\n{}\n"

@@ -32,6 +32,10 @@ _NEXT, _WRITING = 0, 1
 #: The marks while a line is partly written. If its writer is killed, the next one ends the line. They alternate, so
 #: that waiting writers see progress.
 _IN_LINE = (signal.SIGURG, signal.SIGWINCH)
+#: The mark after output without a final line break, such as a progress bar. A JSON line then starts a new line.
+_OPEN_LINE = signal.SIGCHLD
+#: The bytes of an unfinished line that a stream holds back. `print` writes the text and its line break separately.
+_HELD_BYTES = 16 * 2**20
 _DROPPED = "output was dropped because its reader stalled lines=%d"
 
 
@@ -51,6 +55,7 @@ def keep_lines_whole() -> None:
                 # Also under `python -u`, which would write a printed text and its line break separately.
                 whole = io.TextIOWrapper(io.BufferedWriter(file), stream.encoding, stream.errors, line_buffering=True)
                 vars(whole)["mode"] = "w"
+                setattr(whole, "_CHUNK_SIZE", _HELD_BYTES)  # noqa: B010 -- type checkers do not know it
                 setattr(sys, name, whole)
                 setattr(sys, f"__{name}__", whole)
 
@@ -122,18 +127,19 @@ class _Pipe:
     @staticmethod
     def _send(descriptor: int, data: bytes) -> bool:
         """Write in pieces that do not block, and tell whether all were written."""
-        is_in_line = _get_mark(descriptor) in _IN_LINE
-        rest = memoryview(b"\n" + data if is_in_line else data)
+        mark = _get_mark(descriptor)
+        needs_break = mark in _IN_LINE or (mark == _OPEN_LINE and data.startswith(b"{"))
+        rest = memoryview(b"\n" + data if needs_break else data)
         while rest:
             if not _has_room(descriptor, _STALLED):
                 return False
             if len(rest) > PIPE_BUF:
-                is_in_line = True
-                _set_mark(descriptor, _IN_LINE[len(rest) // PIPE_BUF % 2])
+                mark = _IN_LINE[len(rest) // PIPE_BUF % 2]
+                _set_mark(descriptor, mark)
             with suppress(BlockingIOError):
                 rest = rest[os.write(descriptor, rest[:PIPE_BUF]) :]
-        if is_in_line:
-            _set_mark(descriptor, 0)
+        if mark != (final := 0 if data.endswith(b"\n") else _OPEN_LINE):
+            _set_mark(descriptor, final)
         return True
 
 
