@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+import logging
 import os
 import select
 import signal
@@ -12,6 +13,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from dibs.worker.jsonlog import JsonFormatter
 from tests.waiting import until
 
 SOURCE = """
@@ -137,3 +139,11 @@ def test_a_json_line_does_not_continue_the_line_of_a_progress_bar():
     output = output_of("for _ in 'ab': print('#', end='', flush=True)\nfor _ in 'ab': print('{}', file=sys.stderr)")
 
     assert output == b"##\n{}\n{}\n"
+
+
+def test_a_record_with_wrong_arguments_is_one_json_line():
+    record = logging.LogRecord("shop", logging.WARNING, "shop.py", 7, "paid %d", ("secret",), None)
+
+    line = json.loads(JsonFormatter().format(record))
+
+    assert line["message"] == "log call failed with TypeError at shop.py:7: paid %d"

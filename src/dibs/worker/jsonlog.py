@@ -63,7 +63,11 @@ def _shown(value: object) -> str:
 def _parts(record: logging.LogRecord) -> tuple[str, dict[str, object]]:
     """Return the sentence and the fields; what others log is a sentence as a whole."""
     if not is_own(record) or not isinstance(record.args, tuple) or not record.args:
-        return record.getMessage(), {}
+        try:
+            return record.getMessage(), {}
+        except (TypeError, ValueError, KeyError) as error:  # `logging` would print many lines of plain text
+            place = f"{record.pathname}:{record.lineno}"
+            return f"log call failed with {type(error).__name__} at {place}: {record.msg}", {}
     values = iter(record.args)
     fields: dict[str, object] = {}
 
