@@ -1,5 +1,7 @@
 """An executor that has reached `--max-jobs` or `--max-memory` starts no further job."""
 
+import subprocess
+import sys
 from collections import Counter
 
 import pytest
@@ -67,3 +69,13 @@ def test_an_app_that_is_over_max_memory_by_itself_runs_one_job_per_executor(proj
     project.burst("--max-memory", "1")
 
     assert len({job.result()[0] for job in jobs}) == 2
+
+
+def test_a_successor_names_a_working_directory_that_was_deleted(tmp_path):
+    release = tmp_path / "release"
+    release.mkdir()
+    source = "import os\nfrom dibs.worker.loading import load_app\nos.rmdir(os.getcwd())\nload_app('jobs:app')"
+
+    ran = subprocess.run([sys.executable, "-c", source], cwd=release, capture_output=True, text=True, check=False)
+
+    assert "AppNotFound: The working directory has been deleted" in ran.stderr

@@ -35,6 +35,13 @@ def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
     module_name, _, attribute = place.partition(":")
     if module_name == "dibs":
         raise AppNotFound("An app's file must not be called dibs.py: it hides the dibs package. Rename the file.")
+    try:
+        Path.cwd()
+    except FileNotFoundError as error:
+        raise AppNotFound(
+            f"The working directory has been deleted, so {place} cannot be imported. Start again in the app's "
+            "current directory."
+        ) from error
     for name in imports:
         _import(name, name)
     _put_first(str(Path.cwd()))
