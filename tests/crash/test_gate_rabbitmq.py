@@ -351,7 +351,10 @@ def test_a_job_of_the_largest_size_passes_and_a_foreign_message_does_no_harm(wor
             for queue in ("jobs", "reports"):
                 channel.basic_publish("", world.stored(f"dibs.gate.{queue}"), b"hello")
 
-        assert [delivery.message for delivery in receive(broker.consume(["q"], limit=1), 1)] == [sent]
+        consumer = broker.consume(["q"], limit=1)
+        consumer.declare_limits({"api": 1})
+
+        assert [delivery.message for delivery in receive(consumer, 1)] == [sent]
 
 
 def documented_user(node, world, *rows):
