@@ -93,12 +93,41 @@ def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rab
     assert main([*shlex.split(told.mend.rpartition(": dibs ")[2]), "--url", world.url]) == 0
 
 
-def test_the_jobs_of_a_deleted_queue_are_overdue(world):
+@pytest.mark.parametrize("declared", ["a", "renamed"])
+def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     send_old(world.open())
     with world.channel() as channel:
         channel.queue_delete(world.stored("a"))
 
-    assert "at least 1 job " in findings(world)["overdue"].what
+    assert "Queue 'a' lacks at least 1 job " in findings(world, declared)["overdue"].what
+
+
+def test_a_purge_clears_the_finding(world):
+    broker = world.open()
+    send_old(broker)
+    with world.channel() as channel:
+        channel.queue_purge(world.stored("a"))
+    assert "overdue" in findings(world)
+
+    broker.purge("a", state="ready")
+    broker.close()
+
+    assert "overdue" not in findings(world)
+
+
+def test_an_alarm_is_not_blamed_on_the_workers(world, rabbit_node):
+    broker = world.open()
+    consumer = broker.consume(["a"], limit=2)
+    broker.send([job("a")])
+    receive(consumer, 1)
+    consumer.show(snapshot("host:7"))
+    until(lambda: broker.ledger.workers() and broker.queues(["a"])[0].consumers)
+
+    with rabbit_node.alarm():
+        told = findings(world)
+
+    assert "alarm" in told
+    assert "silent-consumer" not in told
 
 
 def test_a_lost_job_beside_an_idle_worker_is_a_problem_and_not_the_workers_fault(world, monkeypatch):

@@ -156,7 +156,11 @@ def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     del names
     if not scene.facts.has_workers:
         return scene
-    return msgspec.structs.replace(scene, workers=broker.ledger.workers())
+    try:
+        return msgspec.structs.replace(scene, workers=broker.ledger.workers())
+    except BrokerError as error:  # otherwise the checks would conclude that no worker answers
+        facts = msgspec.structs.replace(scene.facts, has_workers=False)
+        return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, str(error)])
 
 
 def _ask_gate(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
@@ -223,10 +227,12 @@ def _ask_overdue(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
         return scene
     if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
         return scene
-    # Of a queue that was not named and cannot be counted, it is unknown whether it is deleted or unavailable.
     others = {queue for queue, _ in scene.backlog.counts}.difference(names)
-    counted = [queue.name for queue in broker.queues([*names, *others]) if queue.name in others] if others else []
-    names = [name for name in names if server.prefix + name not in server.unavailable] + counted
+    unavailable = set(server.unavailable)
+    if uncounted := others.difference(queue.name for queue in scene.queues):  # each is deleted or unavailable
+        again = broker.examine([Queue(name=name) for name in uncounted]).rabbitmq
+        unavailable.update((again or server).unavailable)
+    names = [name for name in (*names, *others) if server.prefix + name not in unavailable]
     overdue = find_overdue(broker, names, scene.now)
     empty = {each.queue for each in overdue if each.is_queue_empty}  # their workers are not to blame
     stuck = [job for job in scene.stuck if job.queue not in empty]
