@@ -102,6 +102,8 @@ def _stuck(scene: Scene) -> Iterator[Finding]:
 
 
 def _overdue(scene: Scene) -> Iterator[Finding]:
+    server = scene.facts.rabbitmq
+    first = "first replay the jobs in dibs.dead, which count as missing; " if server and server.lost else ""
     for found in scene.overdue:
         seconds = (scene.now - waits_since(found.oldest)) // 1000
         example = f" Job {found.oldest.id} was due {seconds:,} s ago." if found.is_queue_empty else ""
@@ -112,7 +114,7 @@ def _overdue(scene: Scene) -> Iterator[Finding]:
             f"over a minute.{example}",
             why="A policy (message-ttl, expires, max-length) or a deleted queue lost them, a cluster holds them back "
             "since it lost its majority, or a consumer took them without reporting it.",
-            mend="after a cluster's outage, restart the node that stayed up; otherwise exclude the queues of dibs "
-            "from such policies, and enqueue the lost jobs again: "
+            mend=f"{first}after a cluster's outage, restart the node that stayed up; otherwise exclude the queues of "
+            "dibs from such policies, and enqueue the lost jobs again: "
             + scene.command("jobs", q=found.queue, state="ready"),
         )
