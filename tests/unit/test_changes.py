@@ -5,6 +5,7 @@ import dataclasses
 import datetime as dt
 import enum
 import functools
+import sys
 import uuid
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
@@ -249,3 +250,67 @@ def test_a_result_annotation_that_cannot_be_restored_gets_one_warning_before_the
 
     assert [warning.filename for warning in caught] == [__file__]
     assert [job.status() for job in jobs] == ["ready", "ready"]
+
+
+class Row(TypedDict):
+    typed: list[int]
+    loose: Any
+
+
+@pytest.mark.parametrize(
+    ("hint", "usual", "odd", "said"),
+    [
+        (Document, Document(), Invoice(), ", a value of type Invoice"),
+        (Document, Document(), with_attribute(Document(), "note", None), ".note, the attribute will be lost"),
+        (
+            Document,
+            Document(extra={"a": [1]}),
+            Document(extra={"a": [1, DAY]}),
+            ".extra['a'][1], a value of type date",
+        ),
+        (Price, Price(0), Price(1), ".cents, the value will be different"),
+        (User, User(name="a"), with_attribute(User(name="a"), "_token", "x"), "._token, the value will be different"),
+        (Row, {"typed": (1,), "loose": [1]}, {"typed": (1,), "loose": (1,)}, "['loose'], a value of type tuple"),
+        (Stored, {"document": 1}, {"document": 1, "page": 2}, "['page'], the item will be lost"),
+        (tuple[list[int], Any], ((1,), [1]), ((1,), (1,)), "[1], a value of type tuple"),
+        (dict, {"1": 1}, {1: 1}, ", a dict key of type int"),
+        (Any, "red", Color.red, ", a value of type Color"),
+        (
+            dt.datetime,
+            dt.datetime(2026, 5, 1, tzinfo=ZoneInfo("UTC")),
+            dt.datetime(2026, 5, 1, tzinfo=ZoneInfo("Europe/Rome")),
+            ", a datetime will keep its UTC offset",
+        ),
+    ],
+    ids=lambda each: each if isinstance(each, str) else "",
+)
+def test_one_changed_item_among_many_is_found(hint, usual, odd, said, recwarn):
+    items = [usual] * 70 + [odd] + [usual] * 70
+
+    signature(list[hint]).encode([items], {})
+    signature(dict[int, hint]).encode([dict(enumerate(items))], {})
+
+    assert [f"at value[70]{said}" in str(warning.message) for warning in recwarn] == [True, True]
+
+
+@pytest.mark.filterwarnings("ignore:Parameter 'value'")
+@pytest.mark.parametrize(
+    ("hint", "item"),
+    [(Document, Document("a", {"b": [1]})), (dt.date, DAY), (tuple[int, float], (1, 2)), (Any, {"day": DAY})],
+    ids=["dataclass", "date", "tuple", "changed"],
+)
+def test_the_check_of_a_list_makes_no_python_call_per_item(hint, item):
+    work = signature(list[hint])
+
+    def count_calls(size):
+        callers = []
+        sys.setprofile(lambda frame, event, _: event == "call" and callers.append(frame.f_globals["__name__"]))
+        try:
+            work.encode([[item] * size], {})
+        finally:
+            sys.setprofile(None)
+        return sum(name.startswith("dibs.functions") for name in callers)
+
+    count_calls(100)
+
+    assert count_calls(1000) == count_calls(100)

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as shapes
 
+from dibs.functions.samples import has_zone_rules, pick_samples
 from dibs.model.codec import SCALARS
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.paths import Path, field_names, format_path
@@ -108,7 +109,7 @@ class _Comparison:
             self._compare_items(path, sent, received, shape)
         elif (names := _field_names(type(sent))) is not None:
             self._compare_record(path, sent, received, shape, names)
-        elif isinstance(sent, dt.datetime) and isinstance(received, dt.datetime) and _has_zone_rules(sent):
+        elif isinstance(sent, dt.datetime) and isinstance(received, dt.datetime) and has_zone_rules(sent):
             self.changes.append((path, "a datetime will keep its UTC offset but lose its time zone", _ZONE))
         elif type(sent) is type(received) and _has_equality(type(sent)) and _differs(sent, received):
             self.changes.append((path, "the value will be different", _RECOMPUTE))
@@ -130,8 +131,10 @@ class _Comparison:
                     self.changes.append((path, change, _CONVERT))
                     return
         else:
-            for index, (item, arriving) in enumerate(zip(sent, received, strict=False)):
-                self._add(path, ("index", index), item, arriving, _inner(shape, index))
+            items = list(sent)
+            is_uniform = not isinstance(shape, shapes.TupleType | shapes.NamedTupleType)
+            for index in pick_samples(items, received) if is_uniform else range(len(items)):
+                self._add(path, ("index", index), items[index], received[index], _inner(shape, index))
 
     def _compare_dict(self, path: Path, sent: dict[Any, Any], received: Any, shape: _Shape) -> None:
         if isinstance(shape, _RECORDS):
@@ -148,11 +151,13 @@ class _Comparison:
             is_complete = len(sent) == len(received)
             if not is_complete:
                 self.changes.append((path, "keys that are the same in JSON will be merged", _CONVERT))
-            pairs = received.items()
+            pairs = list(received.items())
             if sent.keys() == received.keys() and list(sent) != list(received):  # an OrderedDict that was reordered
                 self.changes.append((path, "the order of the keys will change", _CONVERT))
-                pairs = {key: received[key] for key in sent}.items()
-            for (key, item), (arriving_key, arriving) in zip(sent.items(), pairs, strict=False):
+                pairs = [(key, received[key]) for key in sent]
+            items = list(sent.items())
+            for index in pick_samples(items, pairs):
+                (key, item), (arriving_key, arriving) = items[index], pairs[index]
                 if type(key) is not type(arriving_key) and (change := _key_change(key, arriving_key, keys)):
                     self.changes.append((path, *change))
                 if is_complete:
@@ -208,10 +213,6 @@ def _differs(sent: Any, received: Any) -> bool:
 def _has_equality(kind: Any) -> bool:
     """Tell whether two objects of this class can be equal. A lock or a client that each object creates cannot."""
     return kind.__eq__ is not object.__eq__
-
-
-def _has_zone_rules(moment: dt.datetime) -> bool:
-    return moment.tzinfo is not None and moment.tzinfo.utcoffset(None) is None
 
 
 def _attributes(record: Any, fields: tuple[str, ...]) -> list[str]:
