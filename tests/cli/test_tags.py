@@ -151,6 +151,9 @@ def test_the_name_of_a_header_cannot_add_a_line(shell, command):
         ('customer="Acme Inc"', 'Did you mean customer="Acme Inc"?'),
         ("customer=acme inc", 'Did you mean customer="Acme Inc"?'),
         ("customer=None", "None gives no tag"),
+        ("order_id=*11", "Only a final * is a wildcard"),
+        ("order_id=47%", "Only a final * is a wildcard"),
+        ("order_id=48*", ""),
         ("order_id=4712", ""),
     ],
 )

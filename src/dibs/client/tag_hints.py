@@ -42,6 +42,8 @@ def _explain(name: str, pattern: str, search: Callable[..., Page]) -> str:
     for guess in dict.fromkeys((pattern.strip().strip("'\""), plain, next(alike, plain))):
         if search(name, guess).jobs:
             return f"No job has {format_tags({name: pattern})}. Did you mean {format_tags({name: guess})}?"
+    if re.search(r"(?<!\\)\*.|^%|%$", pattern):
+        return "Only a final * is a wildcard: it searches for a prefix."
     return ""
 
 
