@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic
 import pytest
+from django.utils.functional import lazy
 
 from dibs import BadArguments, Dibs
 from dibs.functions.function import Signature
@@ -93,6 +94,14 @@ class Team(pydantic.BaseModel):
     users: list[User]
 
 
+class Site(pydantic.BaseModel):
+    url: pydantic.HttpUrl = pydantic.Field(alias="URL")
+    load: float = 0
+
+
+class Open(pydantic.BaseModel, extra="allow"): ...
+
+
 class Stored(TypedDict):
     document: int
 
@@ -135,6 +144,7 @@ def signature(hint, **options):
         (set[Cat], {Lion("Leo")}, "value, a value of type Lion will arrive as another type"),
         (User, Admin(name="a"), "value.level, the attribute will be lost"),
         (User, with_attribute(User(name="a"), "_token", "x"), "value._token, the value will be different"),
+        (Site, {"URL": "http://a.example", "laod": 1}, "value['laod'], the item will be lost"),
         (str, b"abc", "value, a value of type bytes will arrive as str in base64"),
         (bytes | None, "abcd", "value, a value of type str will be decoded as base64"),
         (list[bytes], ["abcd"], "value[0], a value of type str will be decoded as base64"),
@@ -183,6 +193,10 @@ def test_a_subclass_inside_a_pydantic_model_is_found():
         (Document, {"title": "a"}),
         (Document, with_attribute(Document("a b"), "words", ["a", "b"])),
         (Checked, Checked(" a ")),
+        (Site, {"URL": "http://a.example", "load": 1}),
+        (Team, {"users": [{"name": "a"}]}),
+        (Open, {"any": 1}),
+        (pydantic.RootModel[dict[str, int]], {"a": 1, "b": 2}),
         (Cat | Dog, {"type": "Cat", "firstName": "Tom"}),
         (Team, Team(users=[User(name="a")])),
         (dt.datetime, dt.datetime(2026, 5, 1, tzinfo=ZoneInfo("UTC"))),
@@ -208,6 +222,13 @@ def test_each_change_is_named_once_and_an_earlier_warning_hides_no_later_one(rec
     assert first.count("value['days']") == 1
     assert "value['stock'], a dict key of type int" in second
     assert "pair" not in second
+
+
+def test_each_changed_key_of_a_wide_dict_is_named():
+    form = dict.fromkeys(map(str, range(50)), "") | {"from": DAY, "until": DAY}
+
+    with pytest.warns(UserWarning, match=r"value\['from'\].*value\['until'\]"):
+        signature(dict).encode([form], {})
 
 
 def test_a_dict_with_ever_new_keys_does_not_warn_for_ever(recwarn):
@@ -250,6 +271,22 @@ def test_a_result_annotation_that_cannot_be_restored_gets_one_warning_before_the
 
     assert [warning.filename for warning in caught] == [__file__]
     assert [job.status() for job in jobs] == ["ready", "ready"]
+
+
+def test_the_error_does_not_blame_a_field_that_its_model_can_write():
+    with pytest.raises(BadArguments, match=r"NaN.* It is at value\[0\]\.$"):
+        signature(list[Site]).encode([[Site(URL="http://a.example", load=float("inf"))]], {})
+
+
+def test_the_error_for_a_lazy_translation_names_the_way_out():
+    with pytest.raises(BadArguments, match=r"Convert a lazy text with str\(\)"):
+        signature(str).encode([lazy(str, str)("Welcome")], {})
+
+
+@pytest.mark.parametrize(("hint", "value"), [(dt.date, dt.datetime(2026, 5, 1, tzinfo=dt.UTC)), (float, Decimal(1))])
+def test_the_error_names_the_type_that_was_passed_and_not_only_its_json(hint, value):
+    with pytest.raises(BadArguments, match=f"Parameter 'value' .* has type {type(value).__name__}, which is sent as"):
+        signature(hint).encode([value], {})
 
 
 class Row(TypedDict):

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as shapes
 
-from dibs.functions.samples import has_zone_rules, pick_samples
+from dibs.functions.samples import MOST_COLUMNS, has_zone_rules, pick_samples
 from dibs.model.codec import SCALARS
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
 from dibs.model.paths import Path, field_names, format_path
@@ -145,6 +145,9 @@ class _Comparison:
                     self._add(path, ("key", key), item, arriving, field.type)
                 elif key != getattr(shape, "tag_field", None):
                     self.changes.append(((*path, ("key", key)), "the item will be lost", _DECLARE))
+        elif (names := _input_names(type(received))) is not None:
+            lost = (key for key in sent if key not in names)  # its validators may convert the other values
+            self.changes += (((*path, ("key", key)), "the item will be lost", _DECLARE) for key in lost)
         elif isinstance(received, dict):
             is_dict = isinstance(shape, shapes.DictType)
             keys, values = (shape.key_type, shape.value_type) if is_dict else (shape, shape)  # type: ignore[union-attr]
@@ -156,7 +159,7 @@ class _Comparison:
                 self.changes.append((path, "the order of the keys will change", _CONVERT))
                 pairs = [(key, received[key]) for key in sent]
             items = list(sent.items())
-            for index in pick_samples(items, pairs):
+            for index in pick_samples(items, pairs) if len(items) > MOST_COLUMNS else range(len(pairs)):
                 (key, item), (arriving_key, arriving) = items[index], pairs[index]
                 if type(key) is not type(arriving_key) and (change := _key_change(key, arriving_key, keys)):
                     self.changes.append((path, *change))
@@ -224,6 +227,21 @@ def _attributes(record: Any, fields: tuple[str, ...]) -> list[str]:
         and not name.startswith("__")
         and not hasattr(getattr(type(record), name, None), "__get__")  # a cached property is computed again
     ]
+
+
+def _input_names(kind: Any) -> set[str] | None:
+    """Return the keys that a pydantic model reads; None for another class, or if any key may count."""
+    if not hasattr(kind, "__pydantic_decorators__") or not hasattr(kind, "model_fields"):
+        return None
+    aliases = [field.validation_alias or name for name, field in kind.model_fields.items()]
+    if (
+        kind.__pydantic_root_model__
+        or kind.__pydantic_decorators__.model_validators
+        or kind.model_config.get("extra") == "allow"
+        or not _TEXT.issuperset(map(type, aliases))
+    ):
+        return None
+    return {*kind.model_fields, *aliases}
 
 
 def _has_post_init(kind: type) -> bool:

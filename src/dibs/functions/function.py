@@ -96,7 +96,7 @@ class Signature:
             is_flat = SCALARS.issuperset(types) and (not kwargs or SCALARS.issuperset(map(type, kwargs.values())))
             if not (is_flat and self._is_untyped):
                 found = None if kwargs else self._read_at_once(body)
-                received = self._read_own(body) if found is None else msgspec.structs.astuple(found)
+                received = self._read_own(body, args, kwargs) if found is None else msgspec.structs.astuple(found)
                 if not is_flat or self._takes_bytes:
                     self._warn_of_changes(args, kwargs, received)
         if not self._is_result_checked:
@@ -145,13 +145,29 @@ class Signature:
             raise BadTask(f"{self._name}{self._signature} must take one argument, the {kind.__name__}.")
         vars(self)["_hints"] = {self._names(1)[0]: kind}
 
-    def _read_own(self, body: bytes) -> list[Any]:
+    def _read_own(self, body: bytes, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[Any]:
         """Return the values that a worker will decode from a body that was just encoded, in order."""
         try:
-            args, kwargs = self._decode_values(body)
+            values, named = self._decode_values(body)
+        except BadArguments:
+            self._blame_text_form(args, kwargs)
+            raise
         except Unreadable as error:
             raise BadArguments(f"The arguments of {self._name} can't be sent: {error.reason}.") from None
-        return [*args, *kwargs.values()]
+        return [*values, *named.values()]
+
+    def _blame_text_form(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        """Name the type of a refused value that is text in JSON, because the decoder sees only the text."""
+        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
+        for name, value in zip(names, (*args, *kwargs.values()), strict=True):
+            data = ENCODER.encode(value)
+            try:
+                self._decode_one(name, self._decoders[name], msgspec.Raw(data))
+            except BadArguments as error:
+                if data.startswith(b'"') and not isinstance(value, str):
+                    text = f"The value has type {type(value).__name__}, which is sent as text."
+                    raise BadArguments(f"{error} {text} Convert it to the annotated type.") from error.__cause__
+                return
 
     def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]

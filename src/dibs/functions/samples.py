@@ -21,7 +21,7 @@ from dibs.model.paths import field_names
 #: A shorter list is compared item by item.
 _FEWEST_ITEMS = 16
 #: Dicts with more keys, and longer tuples, are taken to have one annotation for all of their values.
-_MOST_COLUMNS = 100
+MOST_COLUMNS = 100
 
 _Column = Sequence[Any]
 
@@ -80,7 +80,7 @@ def _pick_sequences(sent: _Column, received: _Column) -> Iterable[int]:
     sizes = list(map(len, sent))
     if sizes != list(map(len, received)):
         return range(len(sent))
-    if isinstance(received[0], tuple) and sizes[0] <= _MOST_COLUMNS and sizes.count(sizes[0]) == len(sizes):
+    if isinstance(received[0], tuple) and sizes[0] <= MOST_COLUMNS and sizes.count(sizes[0]) == len(sizes):
         items, arriving, step = _flatten(sent), _flatten(received), sizes[0]
         return chain.from_iterable(_pick(items[place::step], arriving[place::step]) for place in range(step))
     return _owners(_pick(_flatten(sent), _flatten(received)), sizes)
@@ -91,7 +91,7 @@ def _pick_dicts(sent: _Column, received: _Column) -> Iterable[int]:
     if len(keys) != len(arriving_keys):
         return range(len(sent))
     picked = _owners(_pick(keys, arriving_keys), sizes)
-    if len(names := set(keys)) <= _MOST_COLUMNS and names == set(arriving_keys):
+    if len(names := set(keys)) <= MOST_COLUMNS and names == set(arriving_keys):
         for name in names:
             picked += _pick(*(list(map(dict.get, side, repeat(name))) for side in (sent, received)))
         return picked

@@ -160,6 +160,8 @@ def no_json_form(kind: type, attributes: Iterable[str]) -> TypeError:
     if kind.__module__ == "numpy":
         advice = "Convert it to a Python value" if is_numpy_scalar(kind) else "Convert it with .tolist()"
         text = f"type numpy.{kind.__qualname__} has no JSON form. {advice}"
+    elif kind.__module__ == "django.utils.functional" and kind.__name__ == "__proxy__":
+        text += ". Convert a lazy text with str()"
     elif not _ORM_ATTRIBUTES.isdisjoint(attributes) or kind.__module__.startswith("sqlalchemy."):
         text += ". For a database object, pass its id and load the object in the task"
     return TypeError(text)
@@ -181,7 +183,7 @@ def _dump(model: Any) -> Any:
             return data
     raise TypeError(
         f"a {type(model).__qualname__} comes back from its JSON as another value, for example because of a secret "
-        "field or a serialization-only alias"
+        "field, NaN or a serialization-only alias"
     )
 
 

@@ -72,4 +72,6 @@ def _parts(value: Any) -> list[tuple[Any, Any]]:
         return [(("key", key), item) for key, item in value.items()]
     if isinstance(value, list | tuple | set | frozenset):
         return [(("index", index), item) for index, item in enumerate(value)]
+    if hasattr(value, "model_dump"):  # a pydantic model can write fields that have no JSON form by themselves
+        return []
     return [(("field", name), getattr(value, name, None)) for name in field_names(type(value)) or ()]
