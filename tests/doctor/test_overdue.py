@@ -102,6 +102,18 @@ def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     assert "Queue 'a' lacks at least 1 job " in findings(world, declared)["overdue"].what
 
 
+def test_overdue_jobs_that_can_be_replayed_are_not_simply_enqueued_again(world):
+    broker = world.open()
+    send_old(broker)
+    broker.send([job("a", delay=0.1)])
+    with world.channel() as channel:
+        channel.queue_delete(world.stored("a"))
+    broker.send([job("a", delay=0.1)])
+    until(lambda: depth(world, "dibs.dead"))
+
+    assert findings(world)["overdue"].mend.startswith("first replay the jobs in dibs.dead")
+
+
 def test_a_purge_clears_the_finding(world):
     broker = world.open()
     send_old(broker)
