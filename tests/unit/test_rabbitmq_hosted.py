@@ -219,6 +219,24 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
         assert "different arguments" not in caplog.text
 
 
+def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._FIRST_REPORT", 0.05)
+    with (
+        rabbit_node.virtual_host({"max-queues": 8}) as url,
+        closing(connect(url, handover_timeout=PATIENCE)) as broker,
+    ):
+        broker.send([sent := job("a")])
+        consumer = broker.consume(["a"], limit=1)
+
+        consumer.settle([(delivery, RetryIn(1.0, delivery.message)) for delivery in receive(consumer, 1)])
+        until(lambda: "cannot be stored" in caplog.text)
+
+        assert f"jobs=1 job={sent.id}" in caplog.text
+        assert "Raise the server's queue limit" in caplog.text
+        rabbit_node.ctl("clear_vhost_limits", "-p", url.rpartition("/")[2])
+        assert [delivery.message.id for delivery in receive(consumer, 1)] == [sent.id]
+
+
 def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_node, caplog):
     with (
         rabbit_node.virtual_host({"max-connections": 2 + 3}) as url,

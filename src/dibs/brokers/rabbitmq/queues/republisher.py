@@ -22,6 +22,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 _BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
 _PATIENCE = 2.0
+#: Seconds until replacements that the producer keeps retrying are logged, and between two such lines.
+_FIRST_REPORT, _NEXT_REPORT = 5.0, 60.0
 
 
 class Republisher:
@@ -45,6 +47,7 @@ class Republisher:
         self._refused: dict[HeldMessage, int] = {}
         #: The batches submitted to the producer.
         self._underway: dict[HeldMessage, tuple[Producer, PublishBatch]] = {}
+        self._report_timer: asyncio.TimerHandle | None = None
         self._is_idle = asyncio.Event()
         self._is_idle.set()
 
@@ -63,6 +66,21 @@ class Republisher:
         producer.submit(batch, threadsafe_callback(self._on_over, hold))
         if hold.replacement.is_optional:
             asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
+        elif self._report_timer is None:
+            self._report_after(_FIRST_REPORT)
+
+    def _report_after(self, delay: float) -> None:
+        batches = [batch for _, batch in self._underway.values()]
+        loop = asyncio.get_running_loop()
+        self._report_timer = loop.call_later(delay, self._report, batches) if batches else None
+
+    def _report(self, earlier: list[PublishBatch]) -> None:
+        """Log why these batches are still not stored. No caller waits for them, so none gets the error."""
+        stalled = [batch for batch in earlier if batch.trouble is not None and not batch.is_over]
+        if stalled:
+            text = "Retries or dead letters cannot be stored; trying again. jobs=%d job=%s error=%s"
+            _log.error(text, len(stalled), stalled[0].envelopes[0].id, stalled[0].trouble)
+        self._report_after(_NEXT_REPORT if stalled else _FIRST_REPORT)
 
     def _recall_overdue(self, hold: HeldMessage) -> None:
         if hold in self._underway:
