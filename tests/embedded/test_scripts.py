@@ -227,3 +227,23 @@ def test_under_uwsgi_the_worker_uses_the_python_of_the_environment(project):
 def test_under_uwsgi_a_missing_python_is_named(project):
     assert project.run(UWSGI + "    sys.prefix = sys.exec_prefix = os.getcwd()" + RUN_ONE) == 1
     assert "Set sys.executable" in project.log.partition("dibs.errors.UsageError: ")[2]
+
+
+@pytest.mark.parametrize(("handled", "waits"), [("SIGHUP", False), ("SIGINT", True)], ids=["reload", "stop"])
+def test_under_uwsgi_only_a_stop_waits_for_the_job(project, handled, waits):
+    idle = f"""
+    vars(sys.modules["uwsgi"]).update(
+        opt={{}}, masterpid=os.getppid, worker_id=lambda: 1, workers=lambda: [{{"status": "idle"}}]
+    )
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.{handled}])
+    """
+    host = project.host(f"{UWSGI}{idle}{HOLD}    print('left')")
+    project.wait_for("holding")
+
+    host.stdin.close()
+    project.wait_for("stopping;" if waits else "left")
+    project.write("release", "")
+
+    assert host.wait(PATIENCE) == 0
+    assert not (waits and project.has_worker())
+    assert project.log.count("holding") == 1

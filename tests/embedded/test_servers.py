@@ -1,5 +1,6 @@
 """The recipes of the manual under real web servers."""
 
+import os
 import re
 import signal
 import socket
@@ -166,3 +167,19 @@ def test_a_server_that_stops_waits_for_its_job(project, listener, site):
     assert server.wait(PATIENCE) == 0
     assert not project.has_worker()
     assert site.job("held").status() == "done"
+
+
+def test_a_worker_that_cannot_start_in_a_replaced_process_does_not_stop_uvicorn(project, listener, site):
+    project.write("release", "")
+    project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")
+    server = serve(project, listener, "uvicorn shop:asgi --fd {} --workers 2 --timeout-worker-healthcheck 600")
+    project.wait_for("startup complete", 2)
+
+    project.write("down", "")
+    os.kill(int(re.findall(r"Started server process \[(\d+)", project.log)[0]), signal.SIGTERM)
+    project.wait_for("will restart")
+    (project.directory / "down").unlink()
+    project.wait_for("worker ready", 3)
+
+    assert get(listener) == "up"
+    assert server.poll() is None

@@ -1,6 +1,6 @@
 """Tell whether a web server is replacing this process, or has started it as a replacement.
 
-No server passes that to its hooks, so this reads the counters of gunicorn, uvicorn and uWSGI.
+No server passes that to its hooks, so this reads the state of gunicorn, uvicorn and uWSGI.
 """
 
 from __future__ import annotations
@@ -13,24 +13,31 @@ from typing import Any
 
 
 def is_replacement() -> bool:
-    """Return True if gunicorn has started this process after its boot. An error here would stop the whole server."""
-    with suppress(AttributeError, LookupError):  # another server or version
-        worker = _find_gunicorn_worker()
-        return bool(worker.age > worker.cfg.workers)
+    """Return True if a server has started this process after its boot. An error here would stop the whole server."""
+    with suppress(AttributeError, LookupError, ValueError):  # another server or version
+        if worker := _find_gunicorn_worker():
+            return bool(worker.age > worker.cfg.workers)
+        if server := _find_uvicorn_server():  # its processes are named SpawnProcess-1, SpawnProcess-2, and so on
+            name = sys.modules["multiprocessing"].current_process().name
+            return bool(1 < server.config.workers < int(name.rpartition("-")[2]))
     return False
 
 
 def is_recycled() -> bool:
-    """Return True if this process has served its last request, and its parent starts another when it exits."""
-    server: Any = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    """Return True if this process has served its last request, and its parent waits to start another."""
     with suppress(AttributeError, LookupError, TypeError, ValueError):  # with another version, leaving waits
-        if type(server).__module__.startswith("uvicorn."):  # also inside gunicorn, which then counts no requests
+        if server := _find_uvicorn_server():  # also inside gunicorn, which then counts no requests
             return _is_uvicorn_recycled(server)
         if worker := _find_gunicorn_worker():
             return bool(worker.nr >= worker.max_requests)
         if uwsgi := sys.modules.get("uwsgi"):
             return _is_uwsgi_recycled(uwsgi)
     return False
+
+
+def _find_uvicorn_server() -> Any:
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return server if type(server).__module__.startswith("uvicorn.") else None
 
 
 def _is_uvicorn_recycled(server: Any) -> bool:
@@ -50,4 +57,8 @@ def _find_gunicorn_worker() -> Any:
 
 def _is_uwsgi_recycled(uwsgi: Any) -> bool:
     limit = int(uwsgi.opt.get("max-requests", 0))
-    return bool(0 < limit <= uwsgi.workers()[uwsgi.worker_id() - 1]["delta_requests"])
+    worker = uwsgi.workers()[uwsgi.worker_id() - 1]
+    # A stop ends the process inside a signal's handler, where that signal is blocked. Any other exit is a reload.
+    is_stopping = signal.pthread_sigmask(signal.SIG_BLOCK, ()) & {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT}
+    is_reloading = uwsgi.masterpid() and worker["status"] != "busy" and not is_stopping
+    return bool(is_reloading or 0 < limit <= worker["delta_requests"])
