@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from dibs.doctor.diagnosis import diagnose
+from dibs.doctor.scene import Scene
 from tests.rooted import as_root
 from tests.waiting import job
 from tests.worlds_sqlite import Process, SqliteWorld
@@ -150,3 +152,29 @@ def test_a_file_that_belongs_to_root_gets_the_command_that_hands_it_over(world, 
     as_root("chown", "-R", str(os.getuid()), f"{world.path}{suffix}", otherwise="nobody else may take files")
     assert f"{world.path}{suffix} belongs to root" in said
     assert said.endswith(f"sudo chown -R {os.getuid() or NOBODY} {world.path}*")
+
+
+@pytest.mark.slow
+def test_the_doctor_hands_a_database_that_root_restored_back_to_its_user(world):
+    world.open().queues()
+    world.restart()
+    as_root("chown", "-R", str(os.getuid() or NOBODY), f"{world.path}-run", otherwise="nobody else may take files")
+    as_root("chown", "0", str(world.path), otherwise="nobody else may take files")
+
+    findings = diagnose(Scene(facts=world.open().examine(), now=0, version="1.0"))
+
+    advice = {each.mend.split("  #")[0] for each in findings if each.name == "file-access"}
+    assert advice == {f"sudo chown -R {os.getuid() or NOBODY} {world.path}*"}
+
+
+@pytest.mark.slow
+def test_a_directory_that_root_made_for_its_database_is_named_too(world):
+    world.open().queues()
+    world.restart()
+    as_root("chmod", "755", str(world.path.parent), otherwise="nobody else may take files")
+    as_root("chown", "-R", "0", str(world.path.parent), otherwise="nobody else may take files")
+
+    said = refusal_as_nobody(world.url)
+
+    as_root("chown", "-R", str(os.getuid()), str(world.path.parent), otherwise="nobody else may take files")
+    assert f"It also needs write access to the directory {world.path.parent}." in said

@@ -63,8 +63,8 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             severity="problem",
             what=f"{store.path} is on a {store.filesystem} file system"
             + (", and the URL allows this (unsafe_fs=1)." if store.is_allowed else "."),
-            why="SQLite's shared memory does not work over a network, so writes from two machines corrupt the "
-            "database.",
+            why="SQLite's shared memory does not work over a network or in a folder that a virtual machine shares "
+            "with its host, so writes from both sides corrupt the database.",
             mend="move the file to a local disk (in Docker a named volume), or switch to RabbitMQ",
         )
     if store.files and store.free_bytes < _NARROW:
@@ -113,13 +113,16 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
     if not store.files:
         return
     database = store.files[0]
+    # If root has restored the database, the run directory still belongs to the service's user.
+    user = database.owner or next((each.owner for each in store.files if each.path == store.run_directory), 0)
     for each in store.files:
         if not each.is_usable:
             yield _access(f"This user cannot read and write {each.path}.", _grant(each))
         elif each.owner != database.owner:
+            owned = f"-R {user} {shell(store.path)}*" if user != database.owner else f"{user} {shell(each.path)}"
             yield _access(
                 f"{each.path} belongs to user {each.owner}, the database to user {database.owner}.",
-                f"sudo chown {database.owner} {shell(each.path)}  # and run all programs as one user",
+                f"sudo chown {owned}  # and run all programs as one user",
             )
     # That everybody may enter a directory says nothing where its files are closed.
     is_open = [each for each in store.files if each.mode & 0o006 and each.path != store.run_directory]

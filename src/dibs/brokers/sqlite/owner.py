@@ -38,8 +38,10 @@ def explain_owner(database: Path) -> str | None:
             if owner != user and found.st_mode & stat.S_IWUSR and not os.access(path, os.R_OK | os.W_OK):
                 name = f"user {owner}" if owner else "root"
                 other = f"Run all programs as user {owner}, or give" if owner else "Give"
+                is_closed = not os.access(database.parent, os.W_OK)
+                also = f"It also needs write access to the directory {database.parent}. " if is_closed else ""
                 return (
-                    f"{path} belongs to {name}, and this program runs as user {user}. "
+                    f"{path} belongs to {name}, and this program runs as user {user}. {also}"
                     f"{other} the files to this user: sudo chown -R {user} {shell(str(database))}*"
                 )
     return None
