@@ -7,6 +7,9 @@ from contextlib import closing, suppress
 import pytest
 from msgspec.structs import replace
 
+from dibs.brokers import connect
+from dibs.doctor.diagnosis import diagnose
+from dibs.doctor.scene import Scene
 from dibs.errors import StoreUnusable
 from dibs.model.message import now_ms
 from dibs.model.raised import error_class
@@ -14,7 +17,7 @@ from dibs.model.selection import EVERY
 from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.rooted import as_root
 from tests.waiting import job
-from tests.worlds_sqlite import SqliteWorld
+from tests.worlds_sqlite import Process, SqliteWorld
 
 pytestmark = pytest.mark.slow
 
@@ -121,6 +124,36 @@ def test_a_backlog_that_filled_its_volume_is_purged(world, size, is_shared):
     broker.send([a_job(10_000)])
 
 
+@pytest.mark.parametrize("size", [10, 10_000])
+def test_a_backlog_that_filled_its_volume_is_cancelled(world, size):
+    fill_with_jobs(world, size)
+    with closing(sqlite3.connect(world.path)) as connection:
+        ids = [each for (each,) in connection.execute("SELECT id FROM dibs_jobs")]
+    fill_with_another_file(world)
+    broker = world.open()
+
+    assert broker.cancel(ids) == dict.fromkeys(ids, "cancelled")
+
+    assert drain(broker, succeed) == 0
+
+
+@pytest.mark.parametrize("size", [2000, 10_000, 400_000])
+def test_the_jobs_of_a_killed_worker_are_taken_over_on_a_full_volume(world, size):
+    count = fill_with_jobs(world, size)
+    script = f"""
+consumer, held = broker.consume(["a"], limit={count}), 0
+while held < {count}:
+    held += len(consumer.receive({count} - held))
+say(held)
+sys.stdin.read()
+"""
+    with Process(world.url, script) as process:
+        assert process.heard() == str(count)
+    fill_with_another_file(world)
+
+    assert drain(world.open(), succeed) == count
+
+
 def test_a_job_that_is_too_large_to_be_overwritten_is_purged_with_a_warning(world, caplog):
     world.open().send([a_job(2_500_000)])
     world.restart()
@@ -175,3 +208,32 @@ def test_the_ballast_is_never_a_link_to_another_file(world):
     broker.send([a_job(10)])
 
     assert other.stat().st_size == 1000
+
+
+def use_up_inodes(volume):
+    as_root("mount", "-o", "remount,nr_inodes=64", str(volume), otherwise="only root may limit a volume")
+    with suppress(OSError):
+        for number in range(64):
+            (volume / str(number)).touch()
+
+
+def make_read_only(volume):
+    as_root("mount", "-o", "remount,ro", str(volume), otherwise="only root may limit a volume")
+
+
+@pytest.mark.parametrize(
+    ("spoil", "cause"), [(use_up_inodes, "no free inodes"), (make_read_only, "mounted read-only")]
+)
+def test_a_volume_that_takes_no_new_file_is_named_as_the_cause(world, spoil, cause):
+    world.open().send([a_job(10)])
+    world.restart()
+    spoil(world.path.parent)
+
+    with pytest.raises(StoreUnusable, match=cause):
+        world.open().send([a_job(10)])
+    with pytest.raises(StoreUnusable, match=cause):
+        connect(f"{world.url}.new").queues()
+    findings = diagnose(Scene(facts=world.open().examine(), now=now_ms(), version="1.0"))
+
+    assert [each.name for each in findings if cause in each.what] == ["store-unusable"]
+    assert "file-access" not in [each.name for each in findings]

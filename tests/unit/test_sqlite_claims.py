@@ -67,7 +67,7 @@ _NAMED = defaultdict(lambda: 1)
         (claims._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
         (claims._PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
         (claims._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
-        (liveness._GIVE_BACK, (1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
+        (liveness._GIVE_BACK, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (
             dead._WINDOW,
             _NAMED,

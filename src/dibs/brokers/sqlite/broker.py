@@ -6,6 +6,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Collection, Generator, Sequence
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
 from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.ownership import CLAIM, Ownership
 from dibs.brokers.sqlite.schedules import SqliteSchedules
-from dibs.brokers.sqlite.space import Space
+from dibs.brokers.sqlite.space import Space, deleting
 from dibs.brokers.sqlite.store import Store, check_path
 from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
 from dibs.errors import MessageTooLarge, UnknownQueue
@@ -242,11 +243,17 @@ class SqliteBroker:
         opened = self._open()
         answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
         left = list(answers)
+
+        def request(connection: sqlite3.Connection, most: int) -> tuple[cancels.Requested, int]:
+            with opened.store.write(connection, size=most * 512):
+                jobs = self._ownership.own_jobs(connection, merges.resolve(connection, left[:most]))
+                return cancels.request(connection, jobs, prefix=self._prefix), most
+
+        most = BATCH
         while left:
-            part, left = left[:BATCH], left[BATCH:]
-            with opened.connection() as connection, opened.store.write(connection, size=len(part) * 512):
-                jobs = self._ownership.own_jobs(connection, merges.resolve(connection, part))
-                requested = cancels.request(connection, jobs, prefix=self._prefix)
+            with opened.connection() as connection:
+                requested, most = deleting(connection, partial(request, connection), min(2 * most, BATCH, len(left)))
+            del left[:most]
             opened.waiters.wake(requested.cancelled)
             for worker in {receipt >> CLAIM_BITS for receipt in requested.receipts}:
                 poke(fifo_path(opened.store.directory, worker), CANCELS)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from dibs.brokers.sqlite.filesystem import explain_inodes, explain_read_only
 from dibs.brokers.sqlite.owner import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
 from dibs.text.commands import command, url_setting
@@ -109,9 +110,14 @@ def is_uncertain(error: BrokerError) -> bool:
 def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     """Return the error that says what happened to `path` and what to do."""
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    number = getattr(error, "errno", None)
+    if (number == errno.EROFS or code in _DENIED) and (cause := explain_read_only(path)):
+        return StoreUnusable(cause)
     if (isinstance(error, PermissionError) or code in _DENIED) and (cause := explain_owner(path)):
         return StoreUnusable(f"Permission denied: {cause}")
-    if code == sqlite3.SQLITE_FULL or getattr(error, "errno", None) in {errno.ENOSPC, errno.EDQUOT}:
+    if (number == errno.ENOSPC or code == sqlite3.SQLITE_CANTOPEN) and (cause := explain_inodes(path)):
+        return DiskFull(cause)
+    if code == sqlite3.SQLITE_FULL or number in {errno.ENOSPC, errno.EDQUOT}:
         return full(path)
     if isinstance(error, OSError):
         return StoreUnusable(_system_text(error, path))

@@ -19,11 +19,11 @@ import msgspec
 
 from dibs.brokers.sqlite import counts, migration
 from dibs.brokers.sqlite.errors import is_corrupt, translate
-from dibs.brokers.sqlite.filesystem import check_mount, find_filesystem, is_shared
-from dibs.brokers.sqlite.liveness import Standing, Worker, examine, lock_path, receipts_of
+from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, find_filesystem, is_shared
+from dibs.brokers.sqlite.liveness import HELD, Standing, Worker, examine, lock_path, receipts_of
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.place import check_place, check_reachable
-from dibs.errors import BrokerError
+from dibs.errors import BrokerError, StoreUnusable
 from dibs.ledger.schema import SCHEMA_VERSION, read_version
 from dibs.model.facts import FileFacts, Lodger, StoreFacts
 
@@ -42,7 +42,6 @@ SELECT (SELECT count(*) FROM dibs_jobs)
     - (SELECT count(*) FROM dibs_jobs WHERE state = 2) - (SELECT count(*) FROM dibs_jobs WHERE state = 3)
     - (SELECT count(*) FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4)
 """
-_HELD = "SELECT count(*) FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
 
 
 def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
@@ -75,6 +74,8 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
         check_place(path, may_create=False)
         if not is_allowed:
             check_mount(path)
+        if cause := explain_read_only(path):
+            raise StoreUnusable(cause)
         changes |= _surroundings(path, directory)  # before SQLite opens it, which makes a -wal and a -shm
         with closing(_open(path)) as connection:
             if is_deep:  # first: what is damaged may keep all else from being read
@@ -178,7 +179,7 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
 
 
 def _lodger(connection: sqlite3.Connection, directory: Path, worker: Worker) -> Lodger:
-    (held,) = connection.execute(_HELD, receipts_of(worker.id)).fetchone()
+    (held,) = connection.execute(HELD, receipts_of(worker.id)).fetchone()
     with examine(directory, worker) as standing:
         is_alive = standing is Standing.ALIVE
     return Lodger(

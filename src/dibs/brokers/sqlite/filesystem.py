@@ -6,7 +6,9 @@ So do two containers that have the file in common but not its directory.
 
 from __future__ import annotations
 
+import os
 import re
+from contextlib import suppress
 from pathlib import Path
 
 from dibs.errors import StoreUnusable
@@ -80,6 +82,27 @@ def check_mount(path: Path) -> None:
             "container, and a second container corrupts the database. Mount its directory instead, or add "
             "?unsafe_fs=1 if neither can happen."
         )
+
+
+def explain_read_only(path: Path) -> str | None:
+    """Return the cause and the way out if the volume of `path` is read-only."""
+    with suppress(OSError):
+        if os.statvfs(path.parent).f_flag & os.ST_RDONLY:
+            return (
+                f"The volume of {path} is mounted read-only: nothing was stored. Mount it for writing. In a "
+                "container, add a writable volume; under systemd, set ReadWritePaths. A disk error can also cause "
+                "this, so check the system log."
+            )
+    return None
+
+
+def explain_inodes(path: Path) -> str | None:
+    """Return the cause and the way out if the volume of `path` cannot take another file."""
+    with suppress(OSError):
+        disk = os.statvfs(path.parent)
+        if disk.f_files and not disk.f_favail:  # Btrfs has no limit, and reports 0 for both
+            return f"The disk of {path} has no free inodes: nothing was stored. Delete some other files (see df -i)."
+    return None
 
 
 def is_shared(kind: str) -> bool:

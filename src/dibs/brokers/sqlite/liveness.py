@@ -27,6 +27,7 @@ from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.owner import make_directory, open_file
 from dibs.brokers.sqlite.ring import HAS_EPOLL, Ring
+from dibs.brokers.sqlite.space import shrinking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.waiting import Waiters
 from dibs.brokers.sqlite.wake import MEMBERS, SLOTS, Board, fifo_path, poke
@@ -61,14 +62,17 @@ _IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
 _DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
 _OTHERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers WHERE id <> ? ORDER BY id"
 # Each is served by dibs_running: one worker's receipts are a range.
+HELD = "SELECT count(*) FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
 _ADD_LOST_RUNS = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
 SELECT id, attempt, started, ?, ?, 'lost' FROM dibs_jobs
-WHERE state = 2 AND receipt BETWEEN ? AND ? AND started IS NOT NULL
+WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ?)
+    AND started IS NOT NULL
 """
 _GIVE_BACK = """
 UPDATE dibs_jobs SET state = 0, receipt = NULL, started = NULL, returns = returns + ?
-WHERE state = 2 AND receipt BETWEEN ? AND ? RETURNING id, queue
+WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ?)
+RETURNING id, queue
 """
 
 
@@ -171,15 +175,7 @@ class Membership:
         Nothing is said of one that is gone: that is why the owner leaves.
         """
         try:
-            with self._store.write(self._connection):
-                queues, cancelled = _give_back(self._connection, self.id, returns=0)
-                blocked = parking.blocked_queues(self._connection)
-                self._connection.execute(_REMOVE, (self.id,))
-            self._waiters.wake(cancelled)
-            self._board.clear(self.slot)
-            self._board.wake(blocked, SLOTS)
-            if queues:
-                self._board.wake(set(queues), len(queues))
+            self._remove(self.id, self.slot, dead_name=None)
             self._tell_predecessors(self.id)
             _remove_files(self._store.directory, self.id)
         except StoreGone:
@@ -280,28 +276,53 @@ class Membership:
         return False
 
     def _take_over(self, worker: Worker) -> bool:
-        with self._store.write(self._connection):
-            if self._connection.execute(_REMOVE, (worker.id,)).rowcount == 0:
-                return False  # another one was first
-            name = f"{worker.host}:{worker.pid}"
-            self._connection.execute(_ADD_LOST_RUNS, (now_ms(), name, *receipts_of(worker.id)))
-            queues, cancelled = _give_back(self._connection, worker.id, returns=1)
-            blocked = parking.blocked_queues(self._connection)
-            self._board.clear(worker.slot)  # before the commit: from then on it may be another one's
+        requeued = self._remove(worker.id, worker.slot, dead_name=f"{worker.host}:{worker.pid}")
+        if requeued is None:
+            return False
         _remove_files(self._store.directory, worker.id)
-        self._board.wake(blocked, SLOTS)
-        self._waiters.wake(cancelled)
-        if queues:
+        if requeued:
             _LOG.warning(
                 "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d",
                 worker.id,
                 worker.host,
                 worker.pid,
-                len(queues),
+                requeued,
             )
-            self._board.wake(set(queues), len(queues))
         self._tell_predecessors(worker.id)
         return True
+
+    def _remove(self, worker: int, slot: int, *, dead_name: str | None) -> int | None:
+        """Requeue a worker's jobs and delete its row. Return their number; None if another process was first.
+
+        That takes one transaction, or several if the disk is nearly full. The last one deletes the row, so another
+        worker can continue after a crash. With `dead_name`, the runs are recorded as lost.
+        """
+        connection, receipts = self._connection, receipts_of(worker)
+        requeued, is_removed = 0, False
+
+        def give_back(most: int) -> int:
+            nonlocal requeued, is_removed
+            with self._store.write(connection, size=most * 256):
+                if dead_name is not None:
+                    connection.execute(_ADD_LOST_RUNS, (now_ms(), dead_name, *receipts, most))
+                queues, cancelled = _give_back(connection, worker, most, returns=int(dead_name is not None))
+                blocked = parking.blocked_queues(connection)
+                is_last = len(queues) < most
+                is_removed = is_last and connection.execute(_REMOVE, (worker,)).rowcount > 0
+                if is_removed:
+                    self._board.clear(slot)  # before the commit: from then on it may be another one's
+            requeued += len(queues)
+            self._waiters.wake(cancelled)
+            self._board.wake(blocked, SLOTS)
+            if queues:
+                self._board.wake(set(queues), len(queues))
+            return 0 if is_last else most
+
+        with self._store.read():
+            most = connection.execute(HELD, receipts).fetchone()[0] + 1
+        while most:
+            most = shrinking(give_back, most)
+        return requeued if is_removed else None
 
     def _tell_predecessors(self, worker: int) -> None:
         """Tell those before `worker` in the ring that they have another one to watch."""
@@ -382,12 +403,14 @@ def receipts_of(worker: int) -> tuple[int, int]:
     return worker << CLAIM_BITS, (worker + 1 << CLAIM_BITS) - 1
 
 
-def _give_back(connection: sqlite3.Connection, worker: int, *, returns: int) -> tuple[list[str], list[str]]:
-    """Make ready what this worker holds, but cancel what is to be cancelled.
+def _give_back(
+    connection: sqlite3.Connection, worker: int, most: int, *, returns: int
+) -> tuple[list[str], list[str]]:
+    """Make ready up to `most` jobs that this worker holds, but cancel what is to be cancelled.
 
     Returns the queue of each job, and the ids of those that are cancelled.
     """
-    held = dict(connection.execute(_GIVE_BACK, (returns, *receipts_of(worker))).fetchall())
+    held = dict(connection.execute(_GIVE_BACK, (returns, *receipts_of(worker), most)).fetchall())
     parking.park(connection, list(held))
     queues = list(held.values())
     return queues, cancels.carry_out(connection) if queues and cancels.asked(connection) else []
