@@ -125,9 +125,9 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return BrokerBusy(f"{path} is locked by another program ({error}): nothing was stored. Try again later.")
     if text := _TEXTS.get(code):
-        return StoreUnusable(
-            text.format(setting=url_setting(), doctor=command("doctor", deep=True), path=path, error=error, name=name)
-        )
+        # Only if needed: building a command imports a module, which fails if no file can be opened.
+        doctor = command("doctor", deep=True) if code == sqlite3.SQLITE_CORRUPT else ""
+        return StoreUnusable(text.format(setting=url_setting(), doctor=doctor, path=path, error=error, name=name))
     return StoreUnusable(f"{path} could not be used: {error} ({name}). It may have been changed by another program.")
 
 
