@@ -13,7 +13,7 @@ from dibs.dashboard import dashboard
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import Tally
 from dibs.otel import instrument
-from dibs.worker import health, probes
+from dibs.worker.supervisor import health, probes
 
 
 def interface():

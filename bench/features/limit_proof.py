@@ -10,7 +10,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from dibs.chaos.verdict import BROKEN
+from dibs.tools.chaos.verdict import BROKEN
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.rabbit_cluster import Cluster
 from tests.rabbit_node import Node

@@ -41,7 +41,7 @@ from dibs.errors import (
 )
 from dibs.header import Header
 from dibs.job import Job, Prepared
-from dibs.ledger.life import JobInfo, Page, Progress, RunInfo
+from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff

@@ -27,7 +27,7 @@ from dibs.functions.module import find_app
 from dibs.functions.origins import Origins
 from dibs.header import Header
 from dibs.job import Job, Prepared, messages_of
-from dibs.ledger.life import Page
+from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec, limits
 from dibs.model.amounts import FINITE, check_seconds
@@ -42,7 +42,7 @@ from dibs.process.threads import in_thread
 from dibs.schedules.records import Definition
 from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task, without_draft
-from dibs.text import habits, notices
+from dibs.text import migration_hints, notices
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ EnqueueHook = TypeVar("EnqueueHook", bound=Callable[[dict[str, Any]], object])
 APPS: Registry[Dibs] = Registry()
 
 
-@habits.explain_attributes(habits.APP_ATTRIBUTES)
+@migration_hints.explain_attributes(migration_hints.APP_ATTRIBUTES)
 class Dibs:
     """A registry of tasks and consumers that share a broker. It is safe to use from threads and after a fork.
 
@@ -84,7 +84,7 @@ class Dibs:
     #: Set by `dibs.django`, so that writes follow Django's transactions.
     _transactions: Transactions | None = None
 
-    @habits.explain_options
+    @migration_hints.explain_options
     def __init__(
         self,
         url: str | None = None,
@@ -197,7 +197,7 @@ class Dibs:
 
         return register if function is None else register(function)
 
-    @habits.explain_options
+    @migration_hints.explain_options
     def consumer(
         self,
         queue: str,

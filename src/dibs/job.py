@@ -27,14 +27,14 @@ from dibs.errors import (
     UnknownJob,
     UsageError,
 )
-from dibs.ledger.life import Ending, JobInfo, Status
+from dibs.ledger.job_info import Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.limits import check_batch
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.process.threads import in_thread
-from dibs.text import habits
+from dibs.text import migration_hints
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -69,7 +69,7 @@ class Source(Protocol):
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
-@habits.explain_attributes(habits.JOB_ATTRIBUTES)
+@migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
 class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
     """One enqueued call of a task. `R_co` is the task's return type.
 

@@ -20,7 +20,7 @@ from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy, replace_checked
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
-from dibs.text import habits, notices
+from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
     from dibs.functions.function import Selector, Signature
@@ -43,7 +43,7 @@ class _Absent:
 _ABSENT: Any = _Absent()
 
 
-@habits.explain_attributes(habits.TASK_ATTRIBUTES)
+@migration_hints.explain_attributes(migration_hints.TASK_ATTRIBUTES)
 class Task(Generic[P, C, R]):
     """A registered function. Calling it runs the function; `enqueue` makes a job of the call."""
 
@@ -118,7 +118,7 @@ class Task(Generic[P, C, R]):
         """Enqueue a call without blocking the event loop. See `enqueue`."""
         return await in_thread(notices.from_here(self.enqueue), *args, **kwargs)
 
-    @habits.explain_options
+    @migration_hints.explain_options
     def using(
         self,
         *,

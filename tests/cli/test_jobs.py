@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from dibs.cli.jobs import _follow
-from dibs.ledger.life import JobInfo, Page
+from dibs.ledger.job_info import JobInfo, Page
 from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
 from tests.waiting import until

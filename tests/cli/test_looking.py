@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from dibs.cli.shown import clock, iso
+from dibs.cli.formatting import clock, iso
 from tests.cli.conftest import DIBS, Shell
 
 

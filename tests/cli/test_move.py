@@ -10,11 +10,11 @@ import pytest
 from dibs.brokers.move_contract import Piece
 from dibs.cli.move import _Bar, _tell_doubt
 from dibs.model.message import Message
-from dibs.moving.tally import Tally
+from dibs.tools.move.tally import Tally
 from tests.cli.conftest import Shell
 
 if TYPE_CHECKING:
-    from dibs.trial.screen import Screen
+    from dibs.tools.harness.screen import Screen
 
 _HERE, _THERE = "sqlite:///queue.db", "sqlite:///other.db"
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.contract import Broker, Consumer
-from dibs.ledger.life import JobInfo, JobSelection
+from dibs.ledger.job_info import JobInfo, JobSelection
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Run

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import Backoff, Dibs, UnknownJob, current_job
 from dibs.model.message import now_ms
-from dibs.moving.mover import Mover
+from dibs.tools.move.mover import Mover
 from tests.conformance.asking import drain_until, found
 from tests.waiting import until
 

@@ -2,7 +2,7 @@
 
 import traceback
 
-from dibs.cli.letters import summarize
+from dibs.cli.dead_letter_format import summarize
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
 from tests.conformance.test_ledger import take

@@ -9,7 +9,7 @@ import pytest
 from dibs import BadOption, Cancelled, Dead, Dibs, Done, Released, ResultCancelled, RetryIn
 from dibs.brokers.gate import Blocker, KeyInfo
 from dibs.model.message import now_ms
-from dibs.moving.mover import Mover
+from dibs.tools.move.mover import Mover
 from tests.conformance.asking import drain_until, found, life
 from tests.conformance.gated import API, Shop, work
 from tests.remote import RemoteConsumer

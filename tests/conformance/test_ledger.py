@@ -7,7 +7,7 @@ import pytest
 
 from dibs.brokers.contract import Broker, Consumer
 from dibs.errors import ReceiptLost
-from dibs.ledger.life import BODY_BYTES, JobSelection, Note, Progress, Status, body_note
+from dibs.ledger.job_info import BODY_BYTES, JobSelection, Note, Progress, Status, body_note
 from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import BadName, BadOption, Cron, Every, Retry, UnknownSchedule
 from dibs.brokers import connect
-from dibs.moving.mover import Mover
+from dibs.tools.move.mover import Mover
 from tests.schedules.stage import START, history, on, stage_fixture, stored  # noqa: F401
 from tests.waiting import until
 

@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Done, Progress, UnknownJob
 from dibs.client import watch
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from tests.conformance.asking import a_run, found, snapshot
 from tests.waiting import PATIENCE, receive, until
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dibs import Dibs
-from dibs.ledger.life import JobInfo, Status
+from dibs.ledger.job_info import JobInfo, Status
 from dibs.model.message import new_id
 from tests.crash import plain_tasks, tasks
 from tests.evidence import Event, events

@@ -18,7 +18,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Broker
 from dibs.brokers.move_contract import Piece
 from dibs.model.message import new_id
-from dibs.moving.mover import Mover
+from dibs.tools.move.mover import Mover
 from tests.crash import tasks
 from tests.evidence import Event, events
 from tests.rabbit_node import Node
@@ -33,7 +33,7 @@ EACH_END = ["sqlite-rabbitmq", "rabbitmq-sqlite"]
 #: Imports what a mover needs before it says that it is there, so that a kill after that hits its work.
 _SCRIPT = """\
 import sys
-import dibs.moving.mover, dibs.brokers.sqlite, dibs.brokers.rabbitmq, tests.crash.tasks
+import dibs.tools.move.mover, dibs.brokers.sqlite, dibs.brokers.rabbitmq, tests.crash.tasks
 from dibs.cli.main import main
 print("here", flush=True)
 sys.exit(main(["move", *sys.argv[1:]]))

@@ -4,7 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from dibs.chaos.tasks import NAMESPACE
+from dibs.tools.chaos.tasks import NAMESPACE
 
 
 @contextmanager

@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers.sqlite import SqliteBroker
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.message import Message
 from tests.crash.conftest import Stage
 from tests.rooted import as_root

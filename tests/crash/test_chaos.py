@@ -16,10 +16,10 @@ import msgspec
 import pytest
 
 from dibs import Dibs
-from dibs.chaos.crew import Crew
-from dibs.chaos.tasks import NAMESPACE, PLAIN
 from dibs.errors import DibsError
 from dibs.model.selection import EVERY
+from dibs.tools.chaos.processes import Crew
+from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from tests.crash.node_keeper import kill_options
 from tests.rabbit_node import Node
 from tests.waiting import until
@@ -128,8 +128,8 @@ def test_nothing_is_lost_on_rabbitmq_even_if_the_server_is_killed(
 #: Runs chaos, and enqueues a job after each of the first `sys.argv[1]` stops of its workers.
 WITH_LATE_JOBS = """
 import sys
-from dibs.chaos import scenario, tasks
-from dibs.chaos.plan import Plan
+from dibs.tools.chaos import scenario, tasks
+from dibs.tools.chaos.plan import Plan
 
 late = [tasks.work.prepare(0.0) for _ in range(int(sys.argv[1]))]
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from dibs.brokers.rabbitmq.ledger.entries import Began
-from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS
+from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS
 from tests.crash.conftest import Stage
 from tests.waiting import until
 from tests.workers import Worker, is_alive

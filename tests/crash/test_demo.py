@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.demo.tasks import NAMESPACE, QUEUE
+from dibs.tools.demo.tasks import NAMESPACE, QUEUE
 from tests.waiting import until
 from tests.worlds import World
 from tests.worlds_sqlite import Process

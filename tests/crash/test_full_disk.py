@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from dibs.brokers import connect
-from dibs.doctor.diagnosis import diagnose
-from dibs.doctor.scene import Scene
 from dibs.errors import StoreUnusable
 from dibs.model.message import now_ms
 from dibs.model.raised import error_class
 from dibs.model.selection import EVERY
 from dibs.outcome import Dead, Done, RetryIn, Run
+from dibs.tools.doctor.diagnosis import diagnose
+from dibs.tools.doctor.snapshot import Scene
 from tests.rooted import as_root
 from tests.waiting import job
 from tests.worlds_sqlite import Process, SqliteWorld

@@ -11,11 +11,11 @@ import pytest
 
 from dibs import AccessRefused, BrokerBusy, BrokerError, Dead, Dibs, Done, ResultCancelled
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.gate import backlog, intake, owner, participant
+from dibs.brokers.rabbitmq.gate import backlog, intake, leader_state, participant
 from dibs.brokers.rabbitmq.gate.protocol import TICK
 from dibs.brokers.rabbitmq.queues.topology import Topology
 from dibs.model.keys import Keys, with_keys
-from dibs.moving.mover import Mover
+from dibs.tools.move.mover import Mover
 from tests.conformance.asking import status
 from tests.conformance.gated import API, Shop, work
 from tests.rabbit_releases import RELEASE
@@ -227,9 +227,11 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600, raising=False)
     shop.start(first := shop.skipping.enqueue(7))
     until(lambda: status(shop.app.broker, first.id))
-    on_report = owner.Owner.on_report
+    on_report = leader_state.Owner.on_report
     monkeypatch.setattr(
-        owner.Owner, "on_report", lambda *arguments: asyncio.get_running_loop().call_later(0.5, on_report, *arguments)
+        leader_state.Owner,
+        "on_report",
+        lambda *arguments: asyncio.get_running_loop().call_later(0.5, on_report, *arguments),
     )
 
     shop.end(first)
@@ -336,7 +338,7 @@ def test_the_owner_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch)
     assert receive_nothing(consumer)
 
     with monkeypatch.context() as patch:
-        patch.setattr(owner, "RENEW_AFTER", 1)
+        patch.setattr(leader_state, "RENEW_AFTER", 1)
         finish(consumer, [unread])
 
     finish(broker.consume(["q"], limit=1), jobs)

@@ -3,7 +3,7 @@
 import signal
 import socket
 
-from dibs.worker.crashes import CRASH_LIMIT
+from dibs.worker.supervisor.crashes import CRASH_LIMIT
 from tests.waiting import job, until
 from tests.workers import is_alive
 

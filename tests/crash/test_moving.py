@@ -21,9 +21,9 @@ from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable, UnknownQueue, UsageError
 from dibs.model.message import Delivery, Message
-from dibs.moving.mover import Mover
-from dibs.moving.tally import Tally
 from dibs.outcome import Dead, DeadLetter, Done, Released
+from dibs.tools.move.mover import Mover
+from dibs.tools.move.tally import Tally
 from tests.crash.moving import EACH_END, ROUTES, Route
 from tests.crash.test_broken_rabbitmq import operator
 from tests.proxy import Proxy
@@ -310,7 +310,7 @@ def test_a_file_is_not_moved_to_itself(tmp_path: Path, how: str) -> None:
             other = Path(os.path.relpath(path))
     target = connect(f"sqlite:///{other}")
 
-    from dibs.moving.mover import Mover
+    from dibs.tools.move.mover import Mover
 
     with pytest.raises(UsageError, match="nothing to move"):
         Mover(origin, target, types={}, on_doubt=print, on_progress=print).run([])

@@ -12,9 +12,9 @@ import pytest
 from dibs import Done
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.queues.batch import batch_of
-from dibs.doctor.diagnosis import diagnose
 from dibs.errors import BrokerError
 from dibs.model.keys import Keys, with_keys
+from dibs.tools.doctor.diagnosis import diagnose
 from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator

@@ -15,11 +15,11 @@ from playwright.sync_api import sync_playwright
 from dibs import Dibs
 from dibs.brokers.contract import QueueInfo
 from dibs.dashboard.access import Access
-from dibs.dashboard.gate import Cookies
+from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource, StatusBoard
 from dibs.dashboard.suggestions import Target
-from dibs.ledger.life import JobInfo, Progress, RunInfo
+from dibs.ledger.job_info import JobInfo, Progress, RunInfo
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.message import now_ms

@@ -7,7 +7,7 @@ from typing import Any
 
 from dibs import Dibs
 from dibs.brokers.contract import Consumer
-from dibs.ledger.life import Note, Progress
+from dibs.ledger.job_info import Note, Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run

@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from markupsafe import Markup
 
-from dibs.dashboard import lifeline, wording
+from dibs.dashboard import job_timeline, wording
 from dibs.dashboard.charts import Series, bars, lines, nice, spark
 from dibs.dashboard.hour import Hour
 from dibs.dashboard.timeline import Timeline, lay_out
-from dibs.ledger.life import JobInfo, RunInfo
+from dibs.ledger.job_info import JobInfo, RunInfo
 from dibs.ledger.snapshot import Running
 from dibs.ledger.statistics import MINUTE, Minute, PastRun, PastRuns
 from tests.dashboard.scenes import snapshot
@@ -238,7 +238,7 @@ def test_a_life_is_waiting_and_runs_in_turn() -> None:
         RunInfo(attempt=2, started=NOW - 300, ended=NOW, worker="w", outcome="done"),
     ]
 
-    drawn = lifeline.draw(job("done", enqueued=NOW - 1000, started=NOW - 300, ended=NOW, runs=runs), NOW + 5000)
+    drawn = job_timeline.draw(job("done", enqueued=NOW - 1000, started=NOW - 300, ended=NOW, runs=runs), NOW + 5000)
 
     assert [(part.kind, part.took) for part in drawn.parts] == [
         ("wait", 200),
@@ -253,7 +253,7 @@ def test_a_life_is_waiting_and_runs_in_turn() -> None:
 def test_a_short_run_in_a_long_life_is_seen() -> None:
     runs = [RunInfo(attempt=1, started=NOW - 5, ended=NOW, worker="w", outcome="done")]
 
-    drawn = lifeline.draw(job("done", enqueued=NOW - 86_400_000, runs=runs), NOW)
+    drawn = job_timeline.draw(job("done", enqueued=NOW - 86_400_000, runs=runs), NOW)
 
     assert drawn.parts[-1].width >= 2
     assert sum(part.width for part in drawn.parts) == pytest.approx(100)
@@ -273,7 +273,7 @@ def test_a_short_run_in_a_long_life_is_seen() -> None:
     ],
 )
 def test_a_life_without_a_run_that_is_over(status: str, fields: dict[str, object], kinds: list[str]) -> None:
-    assert [part.kind for part in lifeline.draw(job(status, **fields), NOW).parts] == kinds
+    assert [part.kind for part in job_timeline.draw(job(status, **fields), NOW).parts] == kinds
 
 
 @given(st.lists(st.tuples(st.integers(-10, 10**9), st.integers(-10, 10**9)), max_size=30), st.integers(0, 10**9))
@@ -283,7 +283,7 @@ def test_any_clocks_make_a_picture(times: list[tuple[int, int]], enqueued: int) 
         for place, (started, ended) in enumerate(times)
     ]
 
-    parts = lifeline.draw(job("ready", enqueued=enqueued, runs=runs), NOW).parts
+    parts = job_timeline.draw(job("ready", enqueued=enqueued, runs=runs), NOW).parts
 
     assert sum(part.width for part in parts) == pytest.approx(100, abs=0.1)
     assert all(part.width > 0 for part in parts)

@@ -64,7 +64,7 @@ def test_the_guarantees_name_tests_that_exist():
 
 
 def test_the_reference_has_every_finding_of_the_doctor():
-    source = "".join(path.read_text() for path in ROOT.glob("src/dibs/doctor/*.py"))
+    source = "".join(path.read_text() for path in ROOT.glob("src/dibs/tools/doctor/*.py"))
     section = (DOCS / "reference" / "cli.md").read_text().partition("## dibs doctor")[2].partition("\n## ")[0]
 
     findings = set(re.findall(r'name="([a-z-]+)"', source))

@@ -7,9 +7,9 @@ from contextlib import closing
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.doctor.diagnosis import diagnose
-from dibs.doctor.finding import Finding
-from dibs.doctor.scene import Scene, gather
+from dibs.tools.doctor.diagnosis import diagnose
+from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.snapshot import Scene, gather
 from dibs.version import VERSION
 
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.ledger import follower
 from dibs.cli.main import _parser
-from dibs.doctor import scene
 from dibs.model.message import new_id, now_ms
 from dibs.outcome import Dead
+from dibs.tools.doctor import snapshot
 from tests.conformance.asking import a_run
 from tests.doctor.test_everywhere import show
 from tests.waiting import job, receive, until
@@ -174,7 +174,7 @@ def test_delayed_jobs_that_found_no_queue_are_replayed(operator, shared_world):
 
 @on_rabbitmq
 def test_a_long_ledger_is_read_by_listing_jobs(operator, monkeypatch):
-    monkeypatch.setattr(scene, "_LONGEST_REFRESH", 0.0)
+    monkeypatch.setattr(snapshot, "_LONGEST_REFRESH", 0.0)
     monkeypatch.setattr(follower, "_GATHERED_WITHIN", 3600.0)  # this process indexes nothing in time
     with contextlib.closing(operator.open()) as broker:
         broker.send([work()])

@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from dibs.brokers.contract import Broker, Consumer, Queue
-from dibs.doctor.finding import Finding
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Run
+from dibs.tools.doctor.finding import Finding
 from dibs.version import VERSION
 from tests.conformance.asking import a_run, life, snapshot, status
 from tests.doctor.looking import found, look

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.sqlite import examination, filesystem
-from dibs.doctor.finding import Finding
+from dibs.brokers.sqlite import diagnostics, filesystem
 from dibs.model.url import of_file
+from dibs.tools.doctor.finding import Finding
 from tests.doctor.looking import found, look
 from tests.rooted import as_root
 from tests.waiting import job, receive, until
@@ -224,7 +224,7 @@ def test_who_keeps_all_others_from_writing_is_named(world: SqliteWorld, is_stopp
 
 
 def test_who_commits_again_and_again_locks_nobody_out(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(examination, "_PAUSE", 0.2)
+    monkeypatch.setattr(diagnostics, "_PAUSE", 0.2)
     script = (
         "import sqlite3\n"
         f"connection = sqlite3.connect({str(world.path)!r}, isolation_level=None)\n"

@@ -10,8 +10,8 @@ import pytest
 
 from dibs.brokers.contract import Queue
 from dibs.cli.main import main
-from dibs.doctor.overdue import compare
 from dibs.model.message import now_ms
+from dibs.tools.doctor.overdue import compare
 from tests.conformance.asking import life, snapshot
 from tests.crash.test_gate_rabbitmq import limited
 from tests.doctor.looking import found, look
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.releases
 
 @pytest.fixture
 def world(rabbit_node, monkeypatch):
-    monkeypatch.setattr("dibs.doctor.overdue._PAUSE", 0.0)
+    monkeypatch.setattr("dibs.tools.doctor.overdue._PAUSE", 0.0)
     with closing(RabbitWorld(rabbit_node)) as world:
         yield world
 
@@ -143,7 +143,7 @@ def test_an_alarm_is_not_blamed_on_the_workers(world, rabbit_node):
 
 
 def test_a_lost_job_beside_an_idle_worker_is_a_problem_and_not_the_workers_fault(world, monkeypatch):
-    monkeypatch.setattr("dibs.doctor.scene._PAUSE", 0.0)
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._PAUSE", 0.0)
     broker = world.open()
     broker.consume(["a"], limit=1).show(snapshot("host:7"))
     until(broker.ledger.workers)

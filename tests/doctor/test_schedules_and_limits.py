@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from dibs.brokers.gate import GateReport, Group, make_report
-from dibs.doctor.limits import check_gate
 from dibs.model.keys import Keys
+from dibs.tools.doctor.limits import check_gate
 from tests.cli.test_limits import block, open_app
 from tests.conformance.gated import Shop
 from tests.dashboard.scenes import snapshot
@@ -43,7 +43,7 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
         return scene.workers and scene.gate.blocked and waiter.id in {job.id for job in scene.waiting}
 
     scenes = []
-    monkeypatch.setattr("dibs.doctor.scene._STUCK_AFTER", -1000)
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
     with open_app(shared_world) as app, closing(Shop(app)) as shop:
         app.broker.gate.override("api", 1)
         _, waiter = block(shop, shop.limited, 7)

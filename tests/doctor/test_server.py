@@ -16,9 +16,9 @@ from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.rabbitmq.queues.topology import ARGUMENTS, QUORUM
-from dibs.doctor.finding import Finding
 from dibs.model.message import new_id
 from dibs.outcome import Dead
+from dibs.tools.doctor.finding import Finding
 from tests.conformance.asking import a_run, life
 from tests.doctor.looking import found, look
 from tests.rabbit_node import Node

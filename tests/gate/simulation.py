@@ -4,9 +4,9 @@ import itertools
 from collections import deque
 
 from dibs.brokers.rabbitmq.gate import backlog
-from dibs.brokers.rabbitmq.gate.holdings import Holdings
-from dibs.brokers.rabbitmq.gate.owner import Owner
+from dibs.brokers.rabbitmq.gate.leader_state import Owner
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
+from dibs.brokers.rabbitmq.gate.worker_state import Holdings
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Merged
 from dibs.brokers.rabbitmq.queues.stamp import Stamp

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from dibs import Dibs, Done, Limit
-from dibs.brokers.rabbitmq.gate.holdings import Holdings
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, Order
+from dibs.brokers.rabbitmq.gate.worker_state import Holdings
 from dibs.brokers.rabbitmq.ledger import standstill
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.model.keys import MAX_RUNNING, Keys

@@ -7,11 +7,11 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.rabbitmq.gate import backlog, owner
+from dibs.brokers.rabbitmq.gate import backlog, leader_state
 from dibs.brokers.rabbitmq.gate.intake import Intake
 from dibs.brokers.rabbitmq.gate.protocol import Order
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
-from dibs.brokers.rabbitmq.gate.roster import Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import Roster
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.stamp import new_stamp
 from dibs.errors import BrokerUnavailable
@@ -161,7 +161,7 @@ def test_a_merge_survives_a_crash_at_any_point(server, effects):
 
 @pytest.mark.parametrize("effects", range(4))
 def test_a_renewal_survives_a_crash_at_any_point_and_keeps_the_order(server, monkeypatch, effects):
-    monkeypatch.setattr(owner, "RENEW_AFTER", 2)
+    monkeypatch.setattr(leader_state, "RENEW_AFTER", 2)
     server.enqueue("a")
     server.run(1)
     server.enqueue("b")
@@ -179,9 +179,9 @@ def test_a_renewal_survives_a_crash_at_any_point_and_keeps_the_order(server, mon
 def test_waiting_jobs_are_renewed_after_one_period_and_running_ones_after_two(server, holder):
     running, waiting = server.jobs.held
 
-    server.run(owner.RENEW_AFTER)
+    server.run(leader_state.RENEW_AFTER)
     assert (running in server.jobs.held, waiting in server.jobs.held) == (True, False)
-    server.run(owner.RENEW_AFTER)
+    server.run(leader_state.RENEW_AFTER)
 
     assert (running in server.jobs.held, len(server.jobs), server.starts) == (False, 2, ["a"])
     assert len(server.reports) < 5
@@ -238,12 +238,12 @@ def test_a_call_is_merged_into_a_job_that_a_full_worker_declines(server):
 
 
 def test_a_flood_of_calls_leaves_one_small_message(server):
-    for number in range(owner.MAX_REPLACES + 10):
+    for number in range(leader_state.MAX_REPLACES + 10):
         server.enqueue(str(number), UNIQUE)
 
     server.run()
 
-    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [owner.MAX_REPLACES]
+    assert [len(stamp.replaces) for _, stamp in server.jobs.held.values()] == [leader_state.MAX_REPLACES]
 
 
 @pytest.mark.parametrize("state", ["running", "over", "cancelled"])
@@ -320,9 +320,9 @@ def test_an_owner_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
 
 
 def test_an_owner_resigns_only_if_its_own_markers_do_not_come_back(server):
-    server.run(2 * owner.RESIGN_AFTER)
+    server.run(2 * leader_state.RESIGN_AFTER)
 
-    for _ in range(owner.RESIGN_AFTER + 1):
+    for _ in range(leader_state.RESIGN_AFTER + 1):
         server.owner.tick()
 
     with pytest.raises(BrokerUnavailable, match="no longer delivers"):
@@ -357,7 +357,7 @@ def test_a_job_counts_as_ready_until_its_worker_has_it(server):
 @pytest.mark.parametrize("takes", [None, "ready"])
 def test_jobs_beyond_the_capacity_are_run_or_taken_later(server, monkeypatch, takes):
     monkeypatch.setattr(backlog, "MAX_JOBS", 5)
-    monkeypatch.setattr(owner, "RENEW_AFTER", 2)
+    monkeypatch.setattr(leader_state, "RENEW_AFTER", 2)
     for number in range(20):
         server.enqueue(str(number))
     server.replace_owner()

@@ -26,7 +26,7 @@ class Stage:
         self._stack = ExitStack()
         monkeypatch.setattr(time, "time_ns", lambda: round(self.now.timestamp() * 1000) * 10**6)
         if world.name == "rabbitmq":
-            monkeypatch.setattr("dibs.brokers.rabbitmq.schedules.owner._POLL", 0.05)
+            monkeypatch.setattr("dibs.brokers.rabbitmq.schedules.leader._POLL", 0.05)
             # `drain` does not report the job that it holds, so a slow one must not look like a vanished job.
             monkeypatch.setattr(f"{TRACKER}._MISSES", 12)
 

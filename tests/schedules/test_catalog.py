@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dibs import Dibs, Every, Limit, Unique
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import Keys, read_keys
-from dibs.schedules.crew import Crew
+from dibs.schedules.live_workers import Crew
 from dibs.schedules.members import Member
 
 API = Limit("api", running=1)

@@ -6,11 +6,11 @@ import pytest
 
 from dibs import BrokerBusy
 from dibs.brokers.sqlite.consumer import SqliteConsumer
-from dibs.chaos import ticks as chaos_ticks
-from dibs.chaos.plan import Plan
-from dibs.chaos.server import Outage
-from dibs.chaos.tasks import ASYNC, NAMESPACE, PLAIN
-from dibs.chaos.ticks import TickReport, Ticks
+from dibs.tools.chaos import ticks as chaos_ticks
+from dibs.tools.chaos.plan import Plan
+from dibs.tools.chaos.server import Outage
+from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN
+from dibs.tools.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
 from tests.waiting import until
 

@@ -11,7 +11,7 @@ import pytest
 
 from dibs import BadOption, Every, Limit
 from dibs.brokers import connect
-from dibs.brokers.rabbitmq.schedules import candidacy, log, outbox, owner, store, topology, tracker
+from dibs.brokers.rabbitmq.schedules import candidacy, leader, log, outbox, store, topology, tracker
 from dibs.brokers.rabbitmq.schedules.state import Elected, Staged, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
@@ -172,17 +172,17 @@ def test_a_candidate_takes_over_although_the_ballot_was_lost(stage, monkeypatch)
 
 
 def test_a_worker_that_was_unreachable_for_a_moment_keeps_its_schedules(stage, monkeypatch):
-    monkeypatch.setattr(owner, "_RECONNECT_GRACE", math.inf)
+    monkeypatch.setattr(leader, "_RECONNECT_GRACE", math.inf)
     first, second = stage.app(), stage.app(schedule=MINUTELY)
     first.schedules.put("other", MINUTELY, first.note.prepare())
     stage.start(first)
     until(lambda: state(first).owner)
     stage.start(second)
     until(lambda: "note" in stored(first))
-    monkeypatch.setattr(owner, "member_name", lambda *_: "unbound")
+    monkeypatch.setattr(leader, "member_name", lambda *_: "unbound")
     until(lambda: stored(first)["note"].is_asleep)
 
-    monkeypatch.setattr(owner, "member_name", topology.member_name)
+    monkeypatch.setattr(leader, "member_name", topology.member_name)
 
     until(lambda: not stored(first)["note"].is_asleep)
 

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 import pytest
 
 from dibs.text.escaping import amount
-from dibs.top.cells import StyledLine, plain, width_of
-from dibs.top.drawing import draw, share, snapshot
-from dibs.top.look import Look, Rates
-from dibs.top.terminal import STYLES
-from dibs.top.view import Cursor, Operation, UiState, View
-from dibs.top.wording import moment
+from dibs.tools.top.cells import StyledLine, plain, width_of
+from dibs.tools.top.drawing import draw, share, snapshot
+from dibs.tools.top.snapshot import Look, Rates
+from dibs.tools.top.terminal import STYLES
+from dibs.tools.top.view import Cursor, Operation, UiState, View
+from dibs.tools.top.wording import moment
 from tests.top.views import NOW, busy, failure, queue, running, worker
 
 AT_80 = """\

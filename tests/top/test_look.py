@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dibs.ledger.statistics import Minute
-from dibs.top.look import Look, Pace, rates, recent
+from dibs.tools.top.snapshot import Look, Pace, rates, recent
 from tests.top.views import NOW, queue, worker
 
 

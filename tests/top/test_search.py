@@ -3,10 +3,10 @@
 from contextlib import closing
 
 from dibs import Dibs
-from dibs.top.cells import plain
-from dibs.top.drawing import snapshot
-from dibs.top.keys import names
-from dibs.top.live import peek
+from dibs.tools.top.cells import plain
+from dibs.tools.top.drawing import snapshot
+from dibs.tools.top.keys import names
+from dibs.tools.top.live import peek
 from tests.cli.test_tags import bury
 from tests.top.test_steering import after
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dibs.top.keys import names
-from dibs.top.panes import Row, rows
-from dibs.top.steering import chosen, press
-from dibs.top.view import PANES, Operation, Pane, UiState, View
+from dibs.tools.top.key_bindings import chosen, press
+from dibs.tools.top.keys import names
+from dibs.tools.top.panes import Row, rows
+from dibs.tools.top.view import PANES, Operation, Pane, UiState, View
 from tests.top.views import busy
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from dibs.brokers.contract import QueueInfo
-from dibs.ledger.life import Progress
+from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
-from dibs.top.look import Failed, Look, Pace, Rates
-from dibs.top.view import View
+from dibs.tools.top.snapshot import Failed, Look, Pace, Rates
+from dibs.tools.top.view import View
 
 NOW = 1_800_000_000_000
 

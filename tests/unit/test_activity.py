@@ -4,7 +4,7 @@ import logging
 
 from dibs import Done, Message
 from dibs.outcome import Run
-from dibs.worker.activity import Activity
+from dibs.worker.supervisor.activity import Activity
 
 
 def test_a_flood_is_summarised_and_lines_return_after_it(caplog):

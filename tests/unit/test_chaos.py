@@ -9,15 +9,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from dibs.chaos.account import Account
-from dibs.chaos.crew import Surprise
-from dibs.chaos.plan import PRODUCERS, Handover, Kind, Order, Plan, job_id, orders_by_id
-from dibs.chaos.redelivery import Waits
-from dibs.chaos.server import Outage, Server
-from dibs.chaos.verdict import BROKEN, Findings, Report, judge, lines
-from dibs.chaos.wrecker import Strike
 from dibs.errors import BadOption, BrokerError
-from dibs.trial.evidence import Event
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.fault_injector import Strike
+from dibs.tools.chaos.plan import PRODUCERS, Handover, Kind, Order, Plan, job_id, orders_by_id
+from dibs.tools.chaos.processes import Surprise
+from dibs.tools.chaos.redelivery import Waits
+from dibs.tools.chaos.server import Outage, Server
+from dibs.tools.chaos.verdict import BROKEN, Findings, Report, judge, lines
+from dibs.tools.harness.event_log import Event
 from tests.waiting import until
 
 PLAN = Plan(seed=1, jobs=900, seconds=30)

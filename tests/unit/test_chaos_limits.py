@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from dibs import Dibs
-from dibs.chaos import probes
-from dibs.chaos.account import Account
-from dibs.chaos.pace import Pace
-from dibs.chaos.plan import KEYS, Order, Plan, orders_by_id
-from dibs.chaos.server import Outage
-from dibs.chaos.verdict import Findings, judge
-from dibs.chaos.wrecker import Strike
-from dibs.trial.evidence import Event
+from dibs.tools.chaos import probes
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.fault_injector import Strike
+from dibs.tools.chaos.pace import Pace
+from dibs.tools.chaos.plan import KEYS, Order, Plan, orders_by_id
+from dibs.tools.chaos.server import Outage
+from dibs.tools.chaos.verdict import Findings, judge
+from dibs.tools.harness.event_log import Event
 
 PLAN = Plan(seed=1, jobs=6000, seconds=90, limits="enforced")
 #: Each job's key and unique key.

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dibs import Dibs, ResultPending
-from dibs.ledger.life import JobSelection
+from dibs.ledger.job_info import JobSelection
 from tests.waiting import PATIENCE, until
 
 PROGRAM = """

@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.demo.history import DemoRun, History, Kill, Sent, collect
-from dibs.demo.timeline import PLAIN, Timeline, text_of
-from dibs.demo.verdict import Ending, judge
-from dibs.trial.evidence import Event
-from dibs.trial.table import Line, table
+from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
+from dibs.tools.demo.timeline import PLAIN, Timeline, text_of
+from dibs.tools.demo.verdict import Ending, judge
+from dibs.tools.harness.event_log import Event
+from dibs.tools.harness.table import Line, table
 
 SENT = (Sent("A", 1.0, 9.0), Sent("B", 2.0, 9.0), Sent("C", 3.0, 9.0), Sent("D", 1.0, 12.5))
 #: Worker 2 is killed in the middle of C, while worker 1 has nothing to do and worker 3 is busy.

@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from dibs.brokers.contract import QueueInfo
-from dibs.doctor.diagnosis import diagnose
-from dibs.doctor.finding import count
-from dibs.doctor.overdue import compare
-from dibs.doctor.scene import Scene, gather
 from dibs.errors import BrokerBusy
-from dibs.ledger.life import Backlog, JobInfo
+from dibs.ledger.job_info import Backlog, JobInfo
 from dibs.model.facts import Facts, FileFacts, ManagementFacts, PolicyFacts, ServerFacts, StoreFacts
+from dibs.tools.doctor.diagnosis import diagnose
+from dibs.tools.doctor.finding import count
+from dibs.tools.doctor.overdue import compare
+from dibs.tools.doctor.snapshot import Scene, gather
 from tests.top.views import worker
 
 NOW = 1_800_000_000_000

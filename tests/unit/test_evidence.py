@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.trial.evidence import Evidence, Pen
+from dibs.tools.harness.event_log import Evidence, Pen
 
 
 def test_what_was_written_is_read_once_and_in_order(tmp_path: Path) -> None:

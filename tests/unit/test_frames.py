@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dibs.brokers.contract import Queue
-from dibs.ledger.life import Note, Progress
+from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Message
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from dibs.worker.frames import (

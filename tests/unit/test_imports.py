@@ -22,15 +22,17 @@ def _modules_after(code: str) -> set[str]:
 @pytest.mark.parametrize("url", ["sqlite:///jobs.db", "amqp://guest:guest@localhost/%2F?heartbeat=5", "memory://"])
 def test_an_executor_whose_tasks_hand_nothing_over_has_no_broker(url: str) -> None:
     made = f"app = dibs.Dibs({url!r}); app.use({url!r}, may_create=True)"
-    modules = _modules_after(f"import dibs, dibs.worker.main, dibs.worker.executor\n{made}")
+    modules = _modules_after(f"import dibs, dibs.worker.main, dibs.worker.executor.executor\n{made}")
 
-    assert "dibs.worker.serving" in modules
+    assert "dibs.worker.executor.thread_pool" in modules
     assert modules & (LARGE | DRIVERS) == set()
 
 
 def test_a_supervisor_that_serves_no_metrics_has_no_http_server() -> None:
-    modules = _modules_after("import dibs.cli.main, dibs.worker.supervisor, dibs.worker.reload, dibs.brokers.sqlite")
+    modules = _modules_after(
+        "import dibs.cli.main, dibs.worker.supervisor.supervisor, dibs.worker.supervisor.reload, dibs.brokers.sqlite"
+    )
 
-    assert "dibs.worker.broker_client" in modules
+    assert "dibs.worker.supervisor.broker_client" in modules
     assert modules & (LARGE | {"pika"}) == set()
     assert not any(name.startswith("dibs.metrics") for name in modules)

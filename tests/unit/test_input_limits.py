@@ -5,9 +5,9 @@ import sys
 import pytest
 
 from dibs import BadOption, BadURL, Dibs, MessageTooLarge
-from dibs.chaos.plan import Plan
 from dibs.cli.main import main
 from dibs.dashboard import dashboard
+from dibs.tools.chaos.plan import Plan
 
 
 @pytest.fixture

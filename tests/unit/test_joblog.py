@@ -14,7 +14,7 @@ import pytest
 from dibs import CurrentJob, Message
 from dibs.current import RUNNING, Watch
 from dibs.outcome import LOG_LINES
-from dibs.worker.joblog import JobLog, listen
+from dibs.worker.executor.joblog import JobLog, listen
 
 
 class FakeWatch:

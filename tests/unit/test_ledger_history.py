@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.ledger import history, schema
+from dibs.brokers.tables import history, schema
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally
 from dibs.model.message import Delivery, Message

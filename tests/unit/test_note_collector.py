@@ -11,17 +11,17 @@ from typing import cast
 import pytest
 
 from dibs import BadOption, CurrentJob
-from dibs.ledger.life import Note, Progress
+from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
-from dibs.worker.alarms import Alarms
-from dibs.worker.broker_client import BrokerClient
-from dibs.worker.child import Child
+from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.watch import ExecutorWatch
 from dibs.worker.frames import Frame, Said
-from dibs.worker.line import SupervisorLine
-from dibs.worker.note_collector import NoteCollector
-from dibs.worker.notes import Teller
-from dibs.worker.watch import ExecutorWatch
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.note_collector import NoteCollector
 from tests.waiting import until
 
 

@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.queues.requeues import RequeueCounter
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
-from dibs.worker.crashes import put_off
+from dibs.worker.supervisor.crashes import put_off
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_nothing, until

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from dibs.brokers.rabbitmq.ledger import entries, index
 from dibs.brokers.rabbitmq.ledger.entries import Began, Dropped, Ended, Enqueued, Entry, Interrupted, Purged, Replayed
 from dibs.brokers.rabbitmq.ledger.index import Index, Overtaken
-from dibs.ledger import tables
-from dibs.ledger.life import JobInfo
+from dibs.brokers.tables import queries
+from dibs.ledger.job_info import JobInfo
 from dibs.model.message import new_id, now_ms
 from tests.histories import History
 from tests.indexes import content
@@ -36,7 +36,7 @@ def told(path: Path, history: History) -> dict[str, tuple[str, int, list[tuple[i
     connection = sqlite3.connect(path)
     found: dict[str, tuple[str, int, list[tuple[int, str]], bytes | None]] = {}
     for job in history.jobs:
-        info = tables.job(connection, job.id)
+        info = queries.job(connection, job.id)
         if info is not None:
             is_delayed = info.status == "ready" and info.due is not None and info.due > history.now
             runs = sorted((run.attempt, run.error or "") for run in info.runs if run.outcome != "lost")
@@ -97,7 +97,7 @@ def over(job_id: str, outcome: str = "done", *, at: int = NOW + 5, **fields: Any
 def info(made: Index, job_id: str) -> JobInfo | None:
     """Return what an index says of a job."""
     with closing(sqlite3.connect(made.path)) as connection:
-        return tables.job(connection, job_id)
+        return queries.job(connection, job_id)
 
 
 @pytest.fixture

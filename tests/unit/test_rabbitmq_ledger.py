@@ -41,7 +41,7 @@ from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.held import Session
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
-from dibs.ledger.life import Note, Progress
+from dibs.ledger.job_info import Note, Progress
 from dibs.model.backoff import Backoff
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import EVERY

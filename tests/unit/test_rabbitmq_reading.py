@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.ledger.index import Index
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.errors import LedgerUnavailable
-from dibs.ledger.life import JobSelection
+from dibs.ledger.job_info import JobSelection
 from dibs.model.message import new_id, now_ms
 from tests.histories import History
 from tests.indexes import content
@@ -198,7 +198,7 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     ) * is_writing
     end = "writer.execute('COMMIT')\nwriter.close()\n" * is_writing
     script = (
-        f"from dibs.ledger.life import JobSelection\n"
+        f"from dibs.ledger.job_info import JobSelection\n"
         f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
         f"b.ledger.refresh()\n{begin}say('read')\nsys.stdin.readline()\n{end}"
         "while True:\n"
@@ -288,7 +288,7 @@ def test_what_the_server_deleted_before_it_was_read_is_told(
 
 def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> None:
     script = (
-        f"from dibs.ledger.life import JobSelection\n"
+        f"from dibs.ledger.job_info import JobSelection\n"
         f"b = connect({world.url!r}, namespace={world.namespace!r})\n"
         "count = lambda: len(b.ledger.jobs(JobSelection(), limit=100).jobs)\n"
         "say(count())\n"

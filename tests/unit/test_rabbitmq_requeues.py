@@ -6,7 +6,7 @@ import pytest
 
 from dibs.brokers.rabbitmq.queues import republisher as records
 from dibs.outcome import Done, Released
-from dibs.worker.crashes import OF_ANY_CAUSE, judge_return
+from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, judge_return
 from tests.waiting import is_idle_while_full, job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld
 

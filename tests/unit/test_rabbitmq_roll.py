@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.ledger import presence as roll
 from dibs.brokers.rabbitmq.ledger import replies
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.errors import BrokerBusy
-from dibs.ledger.life import JobSelection
+from dibs.ledger.job_info import JobSelection
 from tests.conformance.asking import snapshot
 from tests.proxy import Proxy
 from tests.rabbit_node import Node

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.errors import DibsError, LedgerUnavailable
-from dibs.ledger.life import Ending
+from dibs.ledger.job_info import Ending
 from dibs.model.message import new_id, now_ms
 from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import cast
 
 from dibs.model.message import Message
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.relay import Relay, SlotThread
 from dibs.worker.frames import Start
-from dibs.worker.line import SupervisorLine
-from dibs.worker.relay import Relay, SlotThread
 from tests.waiting import PATIENCE, until
 
 SLOTS = 8

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from dibs.worker import reload
-from dibs.worker.reload import FileWatcher
+from dibs.worker.supervisor import reload
+from dibs.worker.supervisor.reload import FileWatcher
 
 
 @pytest.fixture

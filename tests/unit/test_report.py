@@ -9,7 +9,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, clip_error
-from dibs.worker.report import report
+from dibs.worker.supervisor.report import report
 
 
 def test_what_strangers_named_stays_on_its_log_line(caplog: pytest.LogCaptureFixture) -> None:

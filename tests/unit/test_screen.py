@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from dibs.trial.screen import Screen
+from dibs.tools.harness.screen import Screen
 
 
 class Terminal(io.StringIO):

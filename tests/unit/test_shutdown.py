@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from dibs.worker.shutdown import Shutdown
-from dibs.worker.signals import Signals
+from dibs.worker.supervisor.shutdown import Shutdown
+from dibs.worker.supervisor.signals import Signals
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from dibs.worker.signals import Signals
+from dibs.worker.supervisor.signals import Signals
 
 
 def is_readable(signals: Signals) -> bool:

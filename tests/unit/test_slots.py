@@ -11,9 +11,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
-from dibs.worker.child import Child, Death
-from dibs.worker.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
-from dibs.worker.slots import Slots
+from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
+from dibs.worker.supervisor.slots import Slots
 
 KILLED = Death(-9, 1024 * 1024)
 

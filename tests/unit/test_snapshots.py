@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from typing import cast
 
-from dibs.ledger.life import Progress
+from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Outcome, RetryIn
-from dibs.worker.broker_client import BrokerClient
-from dibs.worker.child import Child
-from dibs.worker.note_collector import NoteCollector
 from dibs.worker.options import WorkerOptions
-from dibs.worker.slots import Slots
-from dibs.worker.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.note_collector import NoteCollector
+from dibs.worker.supervisor.slots import Slots
+from dibs.worker.supervisor.snapshots import SnapshotPublisher
 
 
 class FakeClient:

@@ -13,7 +13,7 @@ import pytest
 
 from dibs.brokers.contract import Broker
 from dibs.errors import JobExists
-from dibs.ledger.life import BODY_BYTES
+from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.message import Delivery, Message
 from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn

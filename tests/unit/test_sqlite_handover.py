@@ -20,11 +20,11 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sqlite import SqliteBroker, commits, files, forking
+from dibs.brokers.sqlite import SqliteBroker, files, forking, group_commit
 from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, DibsError, HandoverUncertain, JobExists, StoreGone, StoreUnusable, UsageError
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.message import Message, now_ms
 from tests.waiting import job, receive, until
 from tests.worlds_sqlite import Process, SqliteWorld
@@ -118,8 +118,10 @@ def test_sixteen_threads_that_send_one_by_one_meet_in_the_same_commits(world: Sq
 def test_who_is_woken_by_nobody_returns_all_the_same(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])
-    slept: list[commits.Handover] = []
-    monkeypatch.setattr(commits, "_wake", slept.append)  # as if each were interrupted before it wakes the next one
+    slept: list[group_commit.Handover] = []
+    monkeypatch.setattr(
+        group_commit, "_wake", slept.append
+    )  # as if each were interrupted before it wakes the next one
 
     errors = send_at_once(broker, [[job("a")] for _ in range(5)])
 

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import SqliteBroker, cancels, claims, waiting, wake
+from dibs.brokers.sqlite import SqliteBroker, cancels, claims, notifier, results
 from dibs.brokers.sqlite import broker as brokers
 from dibs.brokers.sqlite import consumer as consumers
 from dibs.brokers.sqlite.consumer import SqliteConsumer
+from dibs.brokers.tables import history
 from dibs.errors import BrokerUnavailable, JobExists
-from dibs.ledger import history
-from dibs.ledger.life import Ending, Note, Progress
+from dibs.ledger.job_info import Ending, Note, Progress
 from dibs.model.message import new_id, now_ms
 from dibs.outcome import Done, RetryIn, Run
 from tests.conformance.asking import a_run, listed, snapshot, status
@@ -240,8 +240,8 @@ def test_nobody_is_poked_while_nobody_waits_and_one_look_is_enough(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
-    monkeypatch.setattr(waiting, "poke", lambda path, what: poked.append(path))
-    monkeypatch.setattr(waiting, "mask_of", lambda *_, **__: pytest.fail("the ids were looked at"))
+    monkeypatch.setattr(results, "poke", lambda path, what: poked.append(path))
+    monkeypatch.setattr(results, "mask_of", lambda *_, **__: pytest.fail("the ids were looked at"))
     broker = world.open()
 
     end_jobs(broker, broker.consume(["a"], limit=5), 5)
@@ -253,7 +253,7 @@ def test_who_waits_is_woken_once_however_much_ends_before_it_looks(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     poked: list[Path] = []
-    monkeypatch.setattr(waiting, "poke", lambda path, what: poked.append(path))
+    monkeypatch.setattr(results, "poke", lambda path, what: poked.append(path))
     broker = world.open()
     waiters = broker._open().waiters if broker.queues() == [] else pytest.fail("not empty")
     waiters.write(3, 2**64 - 1)
@@ -270,7 +270,7 @@ def test_the_end_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkeyp
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
     future = broker.ledger.watch(held.message.id, is_ours=True)
-    monkeypatch.setattr(waiting.Waiters, "wake", lambda *_: None)
+    monkeypatch.setattr(results.Waiters, "wake", lambda *_: None)
 
     consumer.settle([(held, Done(b"42", run=a_run()))])
 
@@ -280,7 +280,7 @@ def test_the_end_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkeyp
 
 
 def test_who_finds_no_room_on_the_board_looks_by_itself(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting, "SLOTS", 0)
+    monkeypatch.setattr(results, "SLOTS", 0)
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -553,8 +553,8 @@ def test_runs_that_others_in_the_file_crowded_out_are_told_to_be_missing(world: 
 
 def test_a_word_on_the_board_is_as_wide_as_its_mask() -> None:
     names = [str(number) for number in range(5000)]
-    assert wake.mask_of(names) == wake.queue_mask(names) == 2**64 - 1
-    assert {wake.queue_mask([name]).bit_count() for name in names} == {2}
+    assert notifier.mask_of(names) == notifier.queue_mask(names) == 2**64 - 1
+    assert {notifier.queue_mask([name]).bit_count() for name in names} == {2}
 
 
 def test_brokers_that_were_waited_with_leave_nothing_behind_for_forks(

@@ -15,10 +15,10 @@ import pytest
 
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.liveness import Membership, Standing, Worker, examine
-from dibs.brokers.sqlite.ring import HAS_EPOLL
-from dibs.brokers.sqlite.wake import MEMBERS, fifo_path, poke
+from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path, poke
+from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.outcome import Done
 from tests.waiting import PATIENCE, job, receive, receive_nothing, until
 from tests.worlds_sqlite import Process, SqliteWorld

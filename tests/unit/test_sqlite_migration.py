@@ -13,8 +13,8 @@ import pytest
 
 from dibs.brokers.sqlite import migration
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import StoreGone, StoreUnusable
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.model.message import DEFAULT_KEEP, now_ms
 from dibs.outcome import Done
 from tests.conformance.asking import status
@@ -158,7 +158,7 @@ def test_a_process_of_the_old_version_is_told_and_changes_nothing(
     with monkeypatch.context() as patched:
         patched.setattr("dibs.brokers.sqlite.store.SCHEMA_VERSION", older)
         patched.setattr(migration, "OLDER", ())
-        patched.setattr("dibs.ledger.schema.ADDITIONS", {})
+        patched.setattr("dibs.brokers.tables.schema.ADDITIONS", {})
         old = Store(world.path, timeout=5.0, may_create=False, may_share=False, is_checked=True)
         connection = old.connect(synchronous="FULL")
         with old.write(connection):

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dibs.doctor.diagnosis import diagnose
-from dibs.doctor.scene import Scene
+from dibs.tools.doctor.diagnosis import diagnose
+from dibs.tools.doctor.snapshot import Scene
 from tests.rooted import as_root
 from tests.waiting import job
 from tests.worlds_sqlite import Process, SqliteWorld

@@ -20,8 +20,8 @@ import pytest
 
 from dibs.brokers.sqlite import files, filesystem
 from dibs.brokers.sqlite.errors import translate
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BadURL, BrokerBusy, StoreGone, StoreUnusable
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.outcome import Done
 from tests.waiting import job, receive
 from tests.worlds_sqlite import Process, SqliteWorld

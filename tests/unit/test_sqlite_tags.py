@@ -10,8 +10,8 @@ from dibs import Dibs, Done
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index import Index
 from dibs.brokers.sqlite import consumer, rows
-from dibs.ledger import forgetting, schema, tables, tags
-from dibs.ledger.life import JobSelection
+from dibs.brokers.tables import pruning, queries, schema, tags
+from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
 from dibs.model.selection import TagFilter
 from tests.conformance.asking import found, paged
@@ -82,7 +82,7 @@ def test_tags_are_removed_with_their_job(app, work, file):
     app.control.purge("default", "delayed")
     assert indexed(file) == [kept.id, dead.id]
     app.control.drop(dead.id)
-    forgetting.prune(file, 2**62, 10)
+    pruning.prune(file, 2**62, 10)
 
     assert indexed(file) == []
 
@@ -106,7 +106,7 @@ def test_tags_that_an_older_version_left_match_nothing_and_are_swept(app, work, 
 def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):
     monkeypatch.setattr(tags, "_NEWEST", 15)
     monkeypatch.setattr(tags, "_TOP", 3)
-    monkeypatch.setitem(tables.jobs.__kwdefaults__, "budget", -1)
+    monkeypatch.setitem(queries.jobs.__kwdefaults__, "budget", -1)
     jobs = app.enqueue_many(work.prepare(number, number % 3) for number in range(40))
     app.broker.cancel([each.id for each in jobs[::7]])
     every = app.jobs().jobs
@@ -124,7 +124,7 @@ def test_the_work_of_a_search_does_not_grow_with_the_number_of_jobs(app, work, f
     def steps():
         counted = []
         file.set_progress_handler(lambda: counted.append(1), 1)
-        assert len(tables.jobs(file, JobSelection(tags=(TagFilter("order", "5"),)), limit=50).jobs) == 1
+        assert len(queries.jobs(file, JobSelection(tags=(TagFilter("order", "5"),)), limit=50).jobs) == 1
         return len(counted)
 
     app.enqueue_many(map(work.prepare, range(10)))
@@ -155,4 +155,4 @@ def test_the_local_index_of_a_ledger_keeps_tags_as_long_as_their_job(tmp_path, s
             index.apply([(offset, entries.encode([record]))])
 
         assert indexed(file) == ["keep 3600"]
-        assert tables.job(file, "keep 3600").headers == {"tenant": "t"}
+        assert queries.job(file, "keep 3600").headers == {"tenant": "t"}

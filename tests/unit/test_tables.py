@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from dibs.brokers.tables import pruning, queries, schema
 from dibs.errors import BadOption
-from dibs.ledger import forgetting, schema, tables
-from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page
 
 _NOW = 1_000_000
 _ADD = """
@@ -53,9 +53,9 @@ def fill(connection: sqlite3.Connection, count: int) -> None:
 
 def follow(connection: sqlite3.Connection, selection: JobSelection, **options: Any) -> tuple[list[str], list[Page]]:
     """Go through all pages; return the ids, and the pages."""
-    pages = [tables.jobs(connection, selection, prefix="n.", now=_NOW, **options)]
+    pages = [queries.jobs(connection, selection, prefix="n.", now=_NOW, **options)]
     while pages[-1].next is not None:
-        pages.append(tables.jobs(connection, selection, prefix="n.", now=_NOW, after=pages[-1].next, **options))
+        pages.append(queries.jobs(connection, selection, prefix="n.", now=_NOW, after=pages[-1].next, **options))
     return [job.id for page in pages for job in page.jobs], pages
 
 
@@ -88,10 +88,10 @@ def test_every_way_to_look_finds_the_same_jobs_newest_first(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, few: int, limit: int
 ) -> None:
     fill(connection, 120)
-    everything = tables.jobs(connection, JobSelection(), prefix="n.", now=_NOW, limit=1000).jobs
+    everything = queries.jobs(connection, JobSelection(), prefix="n.", now=_NOW, limit=1000).jobs
     assert [job.id for job in everything] == [str(number) for number in reversed(range(120))]
     assert {job.status for job in everything} == set(STATUSES)
-    monkeypatch.setattr(tables, "_FEW", few)
+    monkeypatch.setattr(queries, "_FEW", few)
 
     for selection in _SELECTIONS:
         found, pages = follow(connection, selection, limit=limit)
@@ -105,7 +105,7 @@ def test_a_look_that_takes_too_long_is_cut_and_goes_on_where_it_was(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch, few: int
 ) -> None:
     fill(connection, 12_000)
-    monkeypatch.setattr(tables, "_FEW", few)
+    monkeypatch.setattr(queries, "_FEW", few)
     selection = JobSelection(statuses=frozenset({"done"}), task="t0", queue="q1")
     whole, pages = follow(connection, selection, limit=100_000, budget=3600.0)
     assert len(pages) == 1
@@ -121,7 +121,7 @@ def test_a_look_that_takes_too_long_is_cut_and_goes_on_where_it_was(
 def test_a_queue_that_never_was_costs_no_look_at_all_jobs(connection: sqlite3.Connection) -> None:
     fill(connection, 12_000)
 
-    page = tables.jobs(connection, JobSelection(queue="q"), prefix="n.", now=_NOW, limit=50, budget=0.0)
+    page = queries.jobs(connection, JobSelection(queue="q"), prefix="n.", now=_NOW, limit=50, budget=0.0)
 
     assert page == Page([], None)
 
@@ -129,28 +129,28 @@ def test_a_queue_that_never_was_costs_no_look_at_all_jobs(connection: sqlite3.Co
 def test_another_namespaces_jobs_are_not_told(connection: sqlite3.Connection) -> None:
     fill(connection, 6)
 
-    assert tables.jobs(connection, JobSelection(), prefix="m.", limit=10).jobs == []
-    assert tables.job(connection, "1", prefix="m.") is None
-    assert len(tables.jobs(connection, JobSelection(), limit=10).jobs) == 6
-    found = tables.job(connection, "1")
+    assert queries.jobs(connection, JobSelection(), prefix="m.", limit=10).jobs == []
+    assert queries.job(connection, "1", prefix="m.") is None
+    assert len(queries.jobs(connection, JobSelection(), limit=10).jobs) == 6
+    found = queries.job(connection, "1")
     assert found is not None
     assert found.queue == "n.q1"
 
 
 def test_a_page_that_never_was_is_refused(connection: sqlite3.Connection) -> None:
     with pytest.raises(BadOption, match="after='x'"):
-        tables.jobs(connection, JobSelection(), limit=1, after="x")
+        queries.jobs(connection, JobSelection(), limit=1, after="x")
 
 
 def test_what_another_program_wrote_is_told_as_far_as_it_can_be_read(connection: sqlite3.Connection) -> None:
     connection.execute(_ADD, (1, "a", "q", 9, None, -5, None, None, None))
     connection.execute("INSERT INTO dibs_notes VALUES ('a', '{\"done\": []}', 'no JSON')")
 
-    found = tables.job(connection, "a")
+    found = queries.job(connection, "a")
 
     assert found is not None
     assert (found.status, found.enqueued, found.progress, found.log) == ("cancelled", 0, None, [])
-    assert len(tables.jobs(connection, JobSelection(), limit=1).jobs) == 1
+    assert len(queries.jobs(connection, JobSelection(), limit=1).jobs) == 1
 
 
 def test_pruning_forgets_what_is_due_and_nothing_else(connection: sqlite3.Connection) -> None:
@@ -158,11 +158,11 @@ def test_pruning_forgets_what_is_due_and_nothing_else(connection: sqlite3.Connec
     connection.execute("INSERT INTO dibs_runs (job, attempt, outcome) VALUES ('4', 1, 'retry'), ('58', 1, 'retry')")
     connection.execute("INSERT INTO dibs_notes (job) VALUES ('5'), ('59')")
 
-    assert forgetting.prune(connection, 1030, 3) == 3
-    assert forgetting.prune(connection, 1030, 100) == 5
-    assert forgetting.prune(connection, 1030, 100) == 0
+    assert pruning.prune(connection, 1030, 3) == 3
+    assert pruning.prune(connection, 1030, 100) == 5
+    assert pruning.prune(connection, 1030, 100) == 0
 
-    left = {int(job.id) for job in tables.jobs(connection, JobSelection(), limit=100).jobs}
+    left = {int(job.id) for job in queries.jobs(connection, JobSelection(), limit=100).jobs}
     assert left == {number for number in range(60) if number % 6 < 4 or number + 1002 >= 1030}
     assert connection.execute("SELECT job FROM dibs_runs").fetchall() == [("58",)]
     assert connection.execute("SELECT job FROM dibs_notes").fetchall() == [("59",)]
@@ -171,7 +171,7 @@ def test_pruning_forgets_what_is_due_and_nothing_else(connection: sqlite3.Connec
 def test_endings_are_of_what_is_over(connection: sqlite3.Connection) -> None:
     fill(connection, 6)
 
-    endings = tables.endings(connection, [*map(str, range(6)), "nobody's"])
+    endings = queries.endings(connection, [*map(str, range(6)), "nobody's"])
 
     assert {job_id: ending.status for job_id, ending in endings.items()} == {
         "3": "dead",

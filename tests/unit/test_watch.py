@@ -17,12 +17,12 @@ import pytest
 
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
-from dibs.worker.alarms import Alarms
+from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Frame, Worn
-from dibs.worker.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
-from dibs.worker.line import SupervisorLine
-from dibs.worker.notes import Teller
-from dibs.worker.watch import FunctionWatch, Interrupter
 from tests.threadless import no_threads
 
 ROUNDS = 60
@@ -328,7 +328,7 @@ def test_a_tracer_still_works_after_an_interrupt_was_taken_back():
     """Python 3.11 loops for ever in a traced call while it expects an asynchronous exception."""
     script = (
         "import sys, threading, types\n"
-        "from dibs.worker.interrupters import ThreadInterrupter\n"
+        "from dibs.worker.executor.interrupters import ThreadInterrupter\n"
         "ThreadInterrupter(None).settle(types.SimpleNamespace(is_raised=True, thread=threading.get_ident()))\n"
         "sys.settrace(lambda *_: None)\n"
         "(lambda: print('traced'))()\n"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dibs.model.message import Delivery, Message
-from dibs.worker.child import Child
 from dibs.worker.frames import Setup
-from dibs.worker.window import MOST, RECALL_AFTER, Window
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, Window
 
 
 def end_jobs(window: Window, count: int, *, gap: float) -> None:

@@ -7,13 +7,13 @@ from typing import cast
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
-from dibs.worker.broker_client import BrokerClient
-from dibs.worker.cancelling import Canceller, final
-from dibs.worker.child import Child, Death
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import TIMEOUT_PATIENCE
-from dibs.worker.slots import Slots
-from dibs.worker.watchdog import Watchdog
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.cancelling import Canceller, final
+from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.slots import Slots
+from dibs.worker.supervisor.watchdog import Watchdog
 
 
 class FakeClient:

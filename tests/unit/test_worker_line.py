@@ -14,9 +14,9 @@ from typing import Any, cast
 import pytest
 
 from dibs.model.message import Delivery, Message
-from dibs.worker.child import Child
+from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Cancel, Frame, Setup, Start, Stop, pack
-from dibs.worker.line import SupervisorLine
+from dibs.worker.supervisor.child import Child
 
 
 class Supervisor:

@@ -40,5 +40,5 @@ def test_a_worker_loads_nothing_that_its_broker_does_not_need(shared_world: Worl
     )
 
     loaded = {line.rpartition("|")[2].strip() for line in ran.stderr.splitlines() if line.startswith("import time:")}
-    assert "dibs.worker.supervisor" in loaded
+    assert "dibs.worker.supervisor.supervisor" in loaded
     assert (_NEEDLESS | _OTHERS[shared_world.name]) & loaded == set()

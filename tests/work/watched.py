@@ -9,7 +9,7 @@ import sqlite3
 import sys
 
 from dibs.cli.main import main
-from dibs.worker import window
+from dibs.worker.supervisor import prefetch
 from tests.work.app import app, marked
 
 _connect = sqlite3.connect
@@ -24,9 +24,9 @@ def connect(*arguments, **options):
 if __name__ == "__main__":
     role = sys.argv[1]
     if role == "batches":
-        window.AHEAD = window.RECALL_AFTER = 60.0
+        prefetch.AHEAD = prefetch.RECALL_AFTER = 60.0
     else:
-        window.MOST = 1
+        prefetch.MOST = 1
         sqlite3.connect = connect
     if role == "producer":
         for number in range(int(sys.argv[2])):

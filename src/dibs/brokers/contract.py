@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING, Literal, Protocol
 import msgspec
 
 from dibs.errors import LedgerUnavailable
+from dibs.ledger.job_info import Note
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.life import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, Message
 from dibs.model.selection import EVERY, Selection

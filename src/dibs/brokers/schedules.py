@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from dibs.errors import BadOption, UsageError
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.message import Message
 from dibs.schedules.changes import Change, Ended, Table, apply, summarize_error
-from dibs.schedules.crew import Crew
+from dibs.schedules.live_workers import Crew
 from dibs.schedules.members import Member, reconcile, up_since
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record

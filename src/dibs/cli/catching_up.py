@@ -19,7 +19,7 @@ _WIDTH = 30
 @contextmanager
 def catching_up(ledger: Ledger) -> Iterator[Ledger]:
     """Yield the ledger, with a bar while a question takes in much. Says so where some of it went unread."""
-    from dibs.trial.screen import Screen  # noqa: PLC0415
+    from dibs.tools.harness.screen import Screen  # noqa: PLC0415
 
     screen, begun = Screen(sys.stderr), time.monotonic()
 

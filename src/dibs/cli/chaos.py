@@ -91,8 +91,8 @@ def run(options: argparse.Namespace) -> int:
     """Run it."""
     import random  # noqa: PLC0415
 
-    from dibs.chaos.plan import Plan  # noqa: PLC0415
-    from dibs.chaos.scenario import Options, run_chaos  # noqa: PLC0415
+    from dibs.tools.chaos.plan import Plan  # noqa: PLC0415
+    from dibs.tools.chaos.scenario import Options, run_chaos  # noqa: PLC0415
 
     plan = Plan(
         seed=random.randrange(10**6) if options.seed is None else options.seed,

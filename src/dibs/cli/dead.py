@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager, suppress
 from itertools import islice
 from typing import TYPE_CHECKING, TypeVar, get_args
 
-from dibs.cli import letters
+from dibs.cli import dead_letter_format
 from dibs.cli.arguments import (
     DECLINED,
     add_broker,
@@ -29,7 +29,7 @@ from dibs.cli.arguments import (
     read_queue,
 )
 from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
-from dibs.cli.shown import read_span
+from dibs.cli.formatting import read_span
 from dibs.client.search import DeadFilters, select_dead
 from dibs.client.terms import is_term, parse_terms
 from dibs.errors import AccessRefused, LedgerUnavailable, UnknownQueue, UsageError
@@ -297,11 +297,11 @@ def _print_page(
 ) -> None:
     page = islice(found, limit)
     if options.json:
-        print_json_list(letters.as_json(letter) for letter in page)
+        print_json_list(dead_letter_format.as_json(letter) for letter in page)
         return
     now, last = time.time(), None
     for last in page:
-        print(letters.as_entry(last, now))
+        print(dead_letter_format.as_entry(last, now))
     if last is None:
         warn_of_tags(app, filters.get("tags", {}))
         print("no matching dead letters" if options.terms else f"no dead letters in {visible(options.queue)}")
@@ -328,14 +328,14 @@ def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) ->
 def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filters: DeadFilters) -> None:
     rows, selection = [], select_dead((), filters)
     for queue in queues:
-        rows += letters.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
+        rows += dead_letter_format.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
     if options.json:
-        print_json([letters.dated(row) for row in rows])
+        print_json([dead_letter_format.dated(row) for row in rows])
         return
     now = time.time()
     names = [max(len(str(row[name])) for row in rows) for name in ("queue", "task", "reason")] if rows else []
     room = shutil.get_terminal_size().columns - sum(names) - _TABLE_REST
-    print_table([letters.as_row(row, now, max(room, _LEAST_ERROR)) for row in rows], "no dead letters")
+    print_table([dead_letter_format.as_row(row, now, max(room, _LEAST_ERROR)) for row in rows], "no dead letters")
 
 
 def show_dead(options: argparse.Namespace) -> int:
@@ -346,9 +346,9 @@ def show_dead(options: argparse.Namespace) -> int:
     if letter is None:
         raise UsageError(f"There is no dead letter {options.id!r} in {_listed(queues)}. See {_suggest_list(options)}")
     if options.json:
-        print_json(letters.as_json(letter))
+        print_json(dead_letter_format.as_json(letter))
     else:
-        print(letters.as_page(letter))
+        print(dead_letter_format.as_page(letter))
     return 0
 
 

@@ -24,6 +24,6 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the demo."""
-    from dibs.demo.scenario import run_demo  # noqa: PLC0415
+    from dibs.tools.demo.scenario import run_demo  # noqa: PLC0415
 
     return run_demo(options.url)

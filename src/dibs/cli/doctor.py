@@ -14,8 +14,8 @@ from dibs.version import VERSION
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.doctor.finding import Finding
-    from dibs.doctor.scene import Scene
+    from dibs.tools.doctor.finding import Finding
+    from dibs.tools.doctor.snapshot import Scene
 
 #: The exit code where a problem was found.
 _SICK = 9
@@ -130,7 +130,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Examine, and print what was found."""
-    from dibs.doctor.diagnosis import diagnose  # noqa: PLC0415
+    from dibs.tools.doctor.diagnosis import diagnose  # noqa: PLC0415
 
     scene = _examine(options)
     findings = diagnose(scene)
@@ -149,8 +149,8 @@ def _examine(options: argparse.Namespace) -> Scene:
 
     from dibs.app import Dibs  # noqa: PLC0415
     from dibs.brokers import connect  # noqa: PLC0415
-    from dibs.doctor.scene import gather  # noqa: PLC0415
     from dibs.errors import BrokerError  # noqa: PLC0415
+    from dibs.tools.doctor.snapshot import gather  # noqa: PLC0415
     from dibs.worker.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong is among the findings

@@ -6,7 +6,7 @@ import argparse
 import sys
 import time
 
-from dibs.cli import lives
+from dibs.cli import job_format
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
 from dibs.cli.catching_up import catching_up
 
@@ -65,7 +65,9 @@ def run(options: argparse.Namespace) -> int:
         print("dibs: Could not check whether this job waits for a key or a limit.", file=sys.stderr)
     merged_id = None if info.id == options.id else options.id
     if options.json:
-        print_json(lives.as_whole_json(info) | {"waits_for": msgspec.to_builtins(blockers), "merged_id": merged_id})
+        print_json(
+            job_format.as_whole_json(info) | {"waits_for": msgspec.to_builtins(blockers), "merged_id": merged_id}
+        )
     else:
-        print(lives.as_page(info, time.time(), blockers or (), merged_id))
+        print(job_format.as_page(info, time.time(), blockers or (), merged_id))
     return 0

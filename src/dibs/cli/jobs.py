@@ -10,7 +10,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli import lives
+from dibs.cli import job_format
 from dibs.cli.arguments import (
     add_broker,
     add_json,
@@ -23,11 +23,11 @@ from dibs.cli.arguments import (
 )
 from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
-from dibs.cli.shown import cut, read_span
+from dibs.cli.formatting import cut, read_span
 from dibs.client.search import JobFilters
 from dibs.client.terms import parse_terms
 from dibs.errors import UsageError
-from dibs.ledger.life import STATUSES, JobInfo, Page
+from dibs.ledger.job_info import STATUSES, JobInfo, Page
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
@@ -145,10 +145,12 @@ def _print(page: Page, options: argparse.Namespace) -> None:
     if page.no_workers is not None:
         print(f"dibs: {page.no_workers} Running jobs are shown as ready.", file=sys.stderr)
     if options.json:
-        print_json({"jobs": [lives.as_json(info) for info in page.jobs], "next": page.next, "is_cut": page.is_cut})
+        print_json(
+            {"jobs": [job_format.as_json(info) for info in page.jobs], "next": page.next, "is_cut": page.is_cut}
+        )
         return
     now = time.time()
-    rows = [lives.as_row(info, now) for info in page.jobs]
+    rows = [job_format.as_row(info, now) for info in page.jobs]
     if not any(info.tags for info in page.jobs):
         for row in rows:
             del row["tags"]
@@ -224,7 +226,7 @@ def _recent(app: Dibs, filters: JobFilters) -> tuple[list[JobInfo], bool]:
 
 def _print_step(info: JobInfo, *, is_json: bool) -> None:
     if is_json:
-        print(json.dumps(lives.as_json(info), ensure_ascii=False), flush=True)
+        print(json.dumps(job_format.as_json(info), ensure_ascii=False), flush=True)
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 500
-        print(lives.as_step(info, width), flush=True)
+        print(job_format.as_step(info, width), flush=True)

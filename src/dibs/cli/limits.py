@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, add_verb, find_workers, open_app, print_json, print_table
 from dibs.cli.filters import warn_if_unknown
-from dibs.cli.shown import iso, span
+from dibs.cli.formatting import iso, span
 from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.message import now_ms
 from dibs.text.commands import command
@@ -72,7 +72,7 @@ def list_limits(options: argparse.Namespace) -> int:
     """Print the limits, their keys and the warnings."""
     import msgspec  # noqa: PLC0415
 
-    from dibs.doctor.limits import check_gate  # noqa: PLC0415
+    from dibs.tools.doctor.limits import check_gate  # noqa: PLC0415
 
     with open_app(options) as app:
         report, location = _read(app), app.broker.location

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TextIO
 
+from dibs.cli.formatting import cut
 from dibs.cli.parser import Parser
-from dibs.cli.shown import cut
 from dibs.errors import (
     BrokerError,
     DibsError,

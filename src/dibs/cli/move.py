@@ -19,9 +19,9 @@ from dibs.text.escaping import visible
 if TYPE_CHECKING:
     from dibs.brokers.contract import Broker, Queue
     from dibs.brokers.move_contract import Piece
-    from dibs.moving.mover import Mover
-    from dibs.moving.tally import Tally
-    from dibs.trial.screen import Screen
+    from dibs.tools.harness.screen import Screen
+    from dibs.tools.move.mover import Mover
+    from dibs.tools.move.tally import Tally
 
 #: Seconds that handing a batch over may take.
 _PATIENCE = 30.0
@@ -113,8 +113,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Show what there is, ask, and carry it."""
     from dibs.errors import BrokerError  # noqa: PLC0415
-    from dibs.moving.mover import Mover  # noqa: PLC0415
-    from dibs.trial.screen import Screen  # noqa: PLC0415
+    from dibs.tools.harness.screen import Screen  # noqa: PLC0415
+    from dibs.tools.move.mover import Mover  # noqa: PLC0415
 
     with _open(options) as (origin, target, declared):
         bar = _Bar(Screen(sys.stderr))

@@ -8,7 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import LONGEST_WAIT, add_broker, open_app
-from dibs.cli.shown import pretty
+from dibs.cli.formatting import pretty
 from dibs.errors import JobFailed
 from dibs.process.threads import in_thread
 from dibs.text.escaping import visible

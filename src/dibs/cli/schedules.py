@@ -21,7 +21,7 @@ from dibs.cli.arguments import (
     table,
     tell,
 )
-from dibs.cli.shown import count, cut, iso, pretty, span, text_of
+from dibs.cli.formatting import count, cut, iso, pretty, span, text_of
 from dibs.errors import UnknownSchedule
 from dibs.model.message import now_ms
 from dibs.schedules.records import to_ms

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, find_workers, open_app, print_json, read_queue, require_queues
-from dibs.cli.shown import count
+from dibs.cli.formatting import count
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.text.escaping import visible

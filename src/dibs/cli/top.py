@@ -63,10 +63,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show it until the user quits, or once."""
-    from dibs.top.cells import plain  # noqa: PLC0415
-    from dibs.top.drawing import snapshot  # noqa: PLC0415
-    from dibs.top.live import Live, peek  # noqa: PLC0415
-    from dibs.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415
+    from dibs.tools.top.cells import plain  # noqa: PLC0415
+    from dibs.tools.top.drawing import snapshot  # noqa: PLC0415
+    from dibs.tools.top.live import Live, peek  # noqa: PLC0415
+    from dibs.tools.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415
 
     tags = parse_terms(options.terms)
     with open_app(options) as app:

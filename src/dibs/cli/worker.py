@@ -92,10 +92,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the worker."""
     from dibs.worker.options import WorkerOptions  # noqa: PLC0415
-    from dibs.worker.reload import run_reloading  # noqa: PLC0415
-    from dibs.worker.report import configure_logging  # noqa: PLC0415
-    from dibs.worker.supervisor import Supervisor  # noqa: PLC0415
-    from dibs.worker.terminal import unstoppable  # noqa: PLC0415
+    from dibs.worker.supervisor.reload import run_reloading  # noqa: PLC0415
+    from dibs.worker.supervisor.report import configure_logging  # noqa: PLC0415
+    from dibs.worker.supervisor.supervisor import Supervisor  # noqa: PLC0415
+    from dibs.worker.supervisor.terminal import unstoppable  # noqa: PLC0415
 
     if is_terminal := sys.stderr.isatty():
         sys.stderr = unstoppable(sys.stderr)

@@ -7,7 +7,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json, print_table
-from dibs.cli.shown import age, megabytes
+from dibs.cli.formatting import age, megabytes
 from dibs.ledger.slots import busy
 from dibs.text.escaping import visible
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Broker
 from dibs.brokers.gate import Blocker, GateReport, make_report
 from dibs.errors import BrokerError
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.keys import check_limit_name, check_running
 
 

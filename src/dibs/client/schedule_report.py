@@ -11,7 +11,7 @@ from dibs.brokers.contract import Broker
 from dibs.brokers.schedules import ending_of
 from dibs.errors import BadArguments, BadOption, BadTask, BrokerError
 from dibs.functions.function import Unreadable
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.message import Message, now_ms
 from dibs.schedules.changes import Ended, summarize_error
 from dibs.schedules.info import ScheduleInfo, TickInfo

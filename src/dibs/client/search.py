@@ -11,8 +11,8 @@ from typing import Any, Literal, TypedDict, cast
 import msgspec
 
 from dibs.errors import BadArguments, BadOption
+from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.life import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
 from dibs.model.amounts import check_integer, check_seconds
 from dibs.model.limits import check_batch
 from dibs.model.message import now_ms

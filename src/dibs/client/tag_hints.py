@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 
 from dibs.client.terms import format_tags
-from dibs.ledger.life import Page
+from dibs.ledger.job_info import Page
 from dibs.model.selection import exact_pattern
 from dibs.text.spelling import describe_unknown
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, Self
 
 from dibs.brokers.contract import Broker
-from dibs.ledger.life import ENDED, JobInfo
+from dibs.ledger.job_info import ENDED, JobInfo
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

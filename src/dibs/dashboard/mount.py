@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dibs.dashboard.access import Access
-from dibs.dashboard.gate import Cookies
+from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target

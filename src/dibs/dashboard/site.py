@@ -20,7 +20,7 @@ from starlette.staticfiles import StaticFiles
 from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, Form, Question, said
-from dibs.dashboard.gate import Cookies, Gate
+from dibs.dashboard.auth_middleware import Cookies, Gate
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import DataSource

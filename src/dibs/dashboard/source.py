@@ -23,8 +23,8 @@ from dibs.client.terms import parse_search
 from dibs.control import Control
 from dibs.errors import BadOption, BrokerBusy, BrokerError, LedgerUnavailable
 from dibs.functions.function import signature_of
+from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.life import JobInfo, Page
 from dibs.ledger.slots import running
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns

@@ -19,7 +19,7 @@ from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run

@@ -21,7 +21,7 @@ from dibs.model import textual
 from dibs.model.codec import ENCODER, SCALARS, contains_nan, no_json_form, one_line
 from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
 from dibs.model.paths import find_unwritable, format_path
-from dibs.text import habits, notices
+from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
     from dibs.functions.changes import ChangeReporter
@@ -235,7 +235,9 @@ class Signature:
         try:
             return self._signature.bind(*args, **kwargs)
         except TypeError as error:
-            advice = "" if self._others else habits.advise(key for key in kwargs if key not in self._keywords)
+            advice = (
+                "" if self._others else migration_hints.advise(key for key in kwargs if key not in self._keywords)
+            )
             raise BadArguments(
                 f"{self._name}{self._signature} does not accept these arguments: {error}.{advice}"
             ) from None

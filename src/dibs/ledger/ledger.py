@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 

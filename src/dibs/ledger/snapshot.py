@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dibs.ledger.life import Progress
+from dibs.ledger.job_info import Progress
 
 
 class Running(msgspec.Struct, frozen=True, kw_only=True):

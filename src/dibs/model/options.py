@@ -24,7 +24,7 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Me
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.numpy_scalars import from_numpy
 from dibs.outcome import Bury, JobTimeout, Retry
-from dibs.text import habits
+from dibs.text import migration_hints
 from dibs.text.spelling import did_you_mean
 
 #: The exceptions that `retry_on` and `bury_on` accept.
@@ -202,7 +202,7 @@ def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:
     """
     known = TaskOptions.__optional_keys__
     if unknown := [str(name) for name in given if name not in known]:
-        advice = habits.advise(unknown) or did_you_mean(unknown[0], known)
+        advice = migration_hints.advise(unknown) or did_you_mean(unknown[0], known)
         raise TypeError(f"A task got an unexpected keyword argument {unknown[0]!r}.{advice}")
     policy = {name: value for name, value in given.items() if name in Policy.__struct_fields__}
     return Options(**{name: value for name, value in given.items() if name not in policy}), Policy(**policy)

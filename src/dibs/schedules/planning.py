@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.schedules.changes import Advance
-from dibs.schedules.crew import Crew
+from dibs.schedules.live_workers import Crew
 from dibs.schedules.records import Position, Record, Tick, time_after
 from dibs.schedules.rules import Cron, Every
 

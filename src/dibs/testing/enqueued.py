@@ -14,7 +14,7 @@ from dibs.app import Dibs
 from dibs.brokers.memory.entry import Entry
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.function import signature_of
-from dibs.ledger.life import Status
+from dibs.ledger.job_info import Status
 from dibs.model.headers import user_headers
 from dibs.model.message import now_ms, to_datetime
 from dibs.task import Task

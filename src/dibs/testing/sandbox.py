@@ -9,7 +9,7 @@ from typing import Any, Literal, Self, get_args
 
 from dibs.app import APPS, Dibs
 from dibs.errors import BadOption, UnknownTask, UsageError
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.outcome import Outcome
 from dibs.task import AnyTask
 from dibs.testing.clock import Clock, to_ms

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from dibs.brokers.sqlite import foreign
+from dibs.brokers.sqlite import caller_transaction
 
 Action = Callable[[], object]
 
@@ -27,8 +27,8 @@ class Transactions:
 
     def on_commit(self, given: object, action: Action) -> None:
         """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
-        connection = foreign.unwrap(given)
-        foreign.join_transaction(connection, connection.cursor())
+        connection = caller_transaction.unwrap(given)
+        caller_transaction.join_transaction(connection, connection.cursor())
         if connection not in self._tracers:
             self._tracers[connection] = _Tracer(connection, self._committed)
         self._tracers[connection].add(action)

@@ -17,7 +17,7 @@ from dibs.app import Dibs
 from dibs.brokers.memory.entry import Entry
 from dibs.current import watch_here
 from dibs.execution.drain import drain
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
 from dibs.testing.broker import RecordingStore, SandboxBroker

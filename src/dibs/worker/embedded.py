@@ -24,8 +24,8 @@ from dibs.model.url import mask
 from dibs.process.readable import is_readable
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
-from dibs.worker.report import configure_logging
-from dibs.worker.supervisor import Supervisor
+from dibs.worker.supervisor.report import configure_logging
+from dibs.worker.supervisor.supervisor import Supervisor
 
 log = logging.getLogger("dibs.worker")
 

@@ -13,7 +13,7 @@ import msgspec
 
 from dibs.brokers.contract import Queue
 from dibs.client.gating import Gating
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason

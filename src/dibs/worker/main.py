@@ -15,14 +15,14 @@ import traceback
 from dibs.errors import DibsError
 from dibs.model.url import mask
 from dibs.outcome import clip_error
-from dibs.worker.executor import Executor
+from dibs.worker.executor.executor import Executor
+from dibs.worker.executor.importing import import_app
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.isolation import Isolation
+from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.streams import flush_each_line
+from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
-from dibs.worker.importing import import_app
-from dibs.worker.isolation import Isolation
-from dibs.worker.leftovers import Leftovers
-from dibs.worker.line import SupervisorLine
-from dibs.worker.serving import serve
-from dibs.worker.streams import flush_each_line
 
 #: From linux/prctl.h.
 _PR_SET_PDEATHSIG = 1
@@ -39,7 +39,7 @@ def main(descriptor: int, permits: int) -> None:
     line = SupervisorLine(descriptor, permits)
     executor = _load(line)
     if executor.needs_loop:
-        from dibs.worker.looping import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB where nothing is async
+        from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB where nothing is async
 
         serve_on_loop(executor)
     else:

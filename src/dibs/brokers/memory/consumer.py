@@ -14,7 +14,7 @@ from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.schedules import MemoryScheduler
 from dibs.brokers.memory.store import Store
 from dibs.errors import DibsError, ReceiptLost
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Dead, Outcome

@@ -6,7 +6,7 @@ import os
 
 import msgspec
 
-from dibs.ledger.life import (
+from dibs.ledger.job_info import (
     BODY_BYTES,
     ENDED,
     PRIVATE_NOTE,

@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.store import Store
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, read_cursor
+from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page, read_cursor
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.model.selection import match_all, visible_tags

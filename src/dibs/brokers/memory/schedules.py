@@ -9,7 +9,7 @@ from dibs.brokers import schedules
 from dibs.brokers.memory.entry import Entry
 from dibs.brokers.memory.gate import merge
 from dibs.brokers.memory.store import Store
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.merging import HeaderWarnings, find_dropped
 from dibs.model.message import Message, now_ms
 from dibs.schedules.changes import Change, apply

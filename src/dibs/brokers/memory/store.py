@@ -17,7 +17,7 @@ from dibs.brokers.memory.gate_index import GateIndex
 from dibs.brokers.memory.heap import Heap
 from dibs.brokers.schedules import ending_of
 from dibs.errors import UnknownQueue
-from dibs.ledger.life import Ending
+from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import Tally

@@ -11,25 +11,25 @@ from itertools import islice
 from pathlib import Path
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
-from dibs.brokers.sqlite import cancels, counts, examination, foreign, rows
-from dibs.brokers.sqlite.commits import ADD_QUEUE, Handover
+from dibs.brokers.sqlite import caller_transaction, cancels, counts, diagnostics, rows
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
 from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.engine import Opened
 from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.gate.report import SqliteGate
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE, Handover
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
-from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.notifier import CANCELS, SLOTS, fifo_path, poke
 from dibs.brokers.sqlite.ownership import CLAIM, Ownership
 from dibs.brokers.sqlite.schedules import SqliteSchedules
 from dibs.brokers.sqlite.space import Space, deleting
 from dibs.brokers.sqlite.store import Store, check_path
-from dibs.brokers.sqlite.wake import CANCELS, SLOTS, fifo_path, poke
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
 from dibs.errors import MessageTooLarge, UnknownQueue
-from dibs.ledger import tables
-from dibs.ledger.schema import SCHEMA_VERSION, write_version
 from dibs.model.facts import Facts
 from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
@@ -158,14 +158,14 @@ class SqliteBroker:
             StoreUnusable: the file may not be shared, or has the tables of another version.
             JobExists: an id is taken; nothing was stored, and the transaction stands as it was.
         """
-        handover, unwrapped = self._to_handover(messages), foreign.unwrap(connection)
-        with foreign.default_text(unwrapped):
+        handover, unwrapped = self._to_handover(messages), caller_transaction.unwrap(connection)
+        with caller_transaction.default_text(unwrapped):
             if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
                 self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
             elif not self._is_path_checked:
                 self._check_path()
             self._space.admit_aside(handover.size)
-            foreign.store_in(unwrapped, handover, self._path, may_share=self._may_share)
+            caller_transaction.store_in(unwrapped, handover, self._path, may_share=self._may_share)
         return handover.merged or None
 
     def consume(self, queues: Sequence[str], *, limit: int) -> SqliteConsumer:
@@ -281,7 +281,7 @@ class SqliteBroker:
         """Look at the file and at what is around it. It can list its queues, so `queues` are not looked for."""
         del queues
         path = Path(os.path.realpath(self._path))
-        store = examination.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
+        store = diagnostics.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
         is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
         is_usable = is_usable and (self._is_unsafe or not store.is_network)
         return Facts(
@@ -331,7 +331,7 @@ class SqliteBroker:
     def _send_aside(self, handover: Handover) -> None:
         """Store jobs without the locks of the interrupted call. Idle workers notice them within a second."""
         self._space.admit_aside(handover.size)
-        foreign.store_aside(handover, self._check_path(), timeout=self._timeout, may_share=self._may_share)
+        caller_transaction.store_aside(handover, self._check_path(), timeout=self._timeout, may_share=self._may_share)
 
     def _check_path(self) -> Path:
         path = Path(os.path.realpath(self._path))
@@ -371,7 +371,7 @@ class SqliteBroker:
             found = connection.execute(_KNOWS, (stored,)).fetchone()
             if found is None:
                 hidden = self._ownership.foreign_queues(connection)
-                names = tables.queues(connection, prefix=self._prefix, hidden=hidden)
+                names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
                 close = " or ".join(map(repr, nearest(queue, names)))
                 advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from dibs.brokers.contract import CancelAnswer
-from dibs.ledger import forgetting
-from dibs.ledger.life import PRIVATE_NOTE
+from dibs.brokers.tables import pruning
+from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.model.message import now_ms
 
 #: States, as `dibs_jobs` has them.
@@ -93,7 +93,7 @@ def carry_out(connection: sqlite3.Connection) -> list[str]:
     connection.execute(_EMPTY)
     forgotten = [job_id for (job_id,) in connection.execute(_FORGET).fetchall()]
     if forgotten:
-        forgetting.forget(connection, forgotten)
+        pruning.forget(connection, forgotten)
     connection.execute(_END)
     return kept + forgotten
 

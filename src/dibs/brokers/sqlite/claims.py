@@ -17,10 +17,10 @@ import msgspec
 
 from dibs.brokers.sqlite import cancels, rows
 from dibs.brokers.sqlite.gate import parking
-from dibs.ledger import forgetting, history
-from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, Note, body_note
-from dibs.ledger.schema import SCHEMA_VERSION, insert_into
-from dibs.ledger.tables import DUE
+from dibs.brokers.tables import history, pruning
+from dibs.brokers.tables.queries import DUE
+from dibs.brokers.tables.schema import SCHEMA_VERSION, insert_into
+from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, Note, body_note
 from dibs.ledger.tally import Tally
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
@@ -325,7 +325,7 @@ class _Records:
         if self._logs:
             connection.executemany(_LOG, self._logs)
         if self._forgotten:
-            forgetting.forget(connection, self._forgotten)
+            pruning.forget(connection, self._forgotten)
         if not cancels.asked(connection).isdisjoint(self._ids):
             cancels.carry_out(connection)
         return True

@@ -17,16 +17,16 @@ from dibs.brokers.sqlite.errors import DiskFull
 from dibs.brokers.sqlite.gate import merges, numbers, parking
 from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
+from dibs.brokers.sqlite.notifier import SLOTS, Board, queue_mask
+from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.brokers.sqlite.scheduler import SqliteScheduler
 from dibs.brokers.sqlite.shortage import Shortage, shorten, without_result
 from dibs.brokers.sqlite.space import deleting, shrinking
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.waiting import Waiters
-from dibs.brokers.sqlite.wake import SLOTS, Board, queue_mask
+from dibs.brokers.tables import pruning, tags
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
-from dibs.ledger import forgetting, tags
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
@@ -336,7 +336,7 @@ class SqliteConsumer:
         self._next_pruning = now + _PRUNE_EVERY
         self._ended = 0
         with self._store.read():
-            self._is_behind = forgetting.has_forgettable(self._connection, now_ms())
+            self._is_behind = pruning.has_forgettable(self._connection, now_ms())
         if self._is_behind:
             self._is_behind = deleting(self._connection, self._prune_some, _PRUNED_AT_ONCE)
             if self._is_behind and self._has_room:
@@ -345,7 +345,7 @@ class SqliteConsumer:
 
     def _prune_some(self, most: int) -> bool:
         with self._store.write(self._connection, size=most * 256):
-            return forgetting.prune(self._connection, now_ms(), most) == most
+            return pruning.prune(self._connection, now_ms(), most) == most
 
     def _sweep_tags(self) -> None:
         """Delete some tags of jobs that an older version removed. While there are any, each `receive` continues."""

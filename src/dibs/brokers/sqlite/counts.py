@@ -10,11 +10,11 @@ from dibs.brokers.contract import PurgeState, QueueInfo
 from dibs.brokers.sqlite.dead import BATCH
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
+from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.waiting import Waiters
-from dibs.ledger import forgetting
-from dibs.ledger.tables import PARKED
+from dibs.brokers.tables import pruning
+from dibs.brokers.tables.queries import PARKED
 from dibs.model.message import now_ms
 
 #: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready.
@@ -73,7 +73,7 @@ def purge(store: Store, connection: sqlite3.Connection, waiters: Waiters, queue:
             values = {"queue": queue, "now": now_ms(), "most": most}
             deleted = dict(connection.execute(_PURGE[state], values).fetchall())
             parking.unindex(connection, list(deleted))
-            forgetting.forget(connection, deleted.values())
+            pruning.forget(connection, deleted.values())
         waiters.wake(deleted.values())
         return len(deleted), most
 

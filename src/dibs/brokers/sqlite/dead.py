@@ -18,7 +18,7 @@ from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.gate import merges, parking
 from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
-from dibs.ledger import forgetting, tables, tags
+from dibs.brokers.tables import pruning, queries, tags
 from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
 
@@ -30,7 +30,7 @@ _END = 2**63 - 1
 # Each of the next three queries returns a position, the job's id, whether task and reason match, and the headers.
 _CANDIDATE = f"""
 ended, seq, id, (:task IS NULL OR task IS :task) AND (:reason IS NULL OR reason IS :reason),
-iif(:has_tags, {tables.HEADERS}, NULL)
+iif(:has_tags, {queries.HEADERS}, NULL)
 """
 # Served by dibs_dead, in its order.
 _RANGE = """
@@ -109,7 +109,7 @@ class DeadLetters:
         for found in self._windows(_CAUSES, self._parameters(selection, (-1, -1))):
             for died, _, _, fits, headers, task, reason, error in found:
                 if fits and tags.match(selection.tags, headers):
-                    yield task, reason, error, tables.read_time(died)
+                    yield task, reason, error, queries.read_time(died)
 
     def replay(self, selection: Selection) -> int:
         """Put those that are meant to the end of the line; returns how many."""
@@ -191,14 +191,14 @@ class DeadLetters:
 def _replay(connection: sqlite3.Connection, places: list[_Place]) -> int:
     connection.executemany(_KEEP_RUN, places)
     ids = [job_id for seq, job_id in places if connection.execute(_REPLAY, (seq, job_id)).rowcount]
-    forgetting.forget_notes(connection, ids)
+    pruning.forget_notes(connection, ids)
     parking.park(connection, ids)
     return len(ids)
 
 
 def _drop(connection: sqlite3.Connection, places: list[_Place]) -> int:
     ids = [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
-    forgetting.forget(connection, ids)
+    pruning.forget(connection, ids)
     return len(ids)
 
 

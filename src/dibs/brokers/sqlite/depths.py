@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 from dibs.brokers.sqlite.store import Store
+from dibs.brokers.tables import history
+from dibs.brokers.tables.history import Begun
 from dibs.errors import BrokerError
-from dibs.ledger import history
-from dibs.ledger.history import Begun
 
 #: Seconds that it waits for other writers: whoever closes the consumer waits for it.
 _PATIENCE = 0.5

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dibs.brokers.sqlite.filesystem import explain_inodes, explain_read_only
-from dibs.brokers.sqlite.owner import explain_owner
+from dibs.brokers.sqlite.permissions import explain_owner
 from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
 from dibs.text.commands import command, url_setting
 

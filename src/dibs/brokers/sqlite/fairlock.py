@@ -20,7 +20,7 @@ from pathlib import Path
 
 from dibs.brokers.sqlite.deadlocks import PATIENCE, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
-from dibs.brokers.sqlite.owner import open_file
+from dibs.brokers.sqlite.permissions import open_file
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _PATIENCE = 1.0

@@ -11,13 +11,13 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.sqlite import counts
+from dibs.brokers.sqlite.engine import Opened
 from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Standing, Worker, examine, snapshot_path
-from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.ownership import Ownership
-from dibs.ledger import history, tables
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page
-from dibs.ledger.ready import ready_times
+from dibs.brokers.tables import history, queries
+from dibs.brokers.tables.ready import ready_times
+from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -57,8 +57,8 @@ class SqliteLedger:
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return all that is known of a job. See `Ledger.job`."""
         with self._open().snapshot() as connection:
-            found = tables.job(connection, id, prefix=self._prefix)
-            found = found or tables.job(connection, merges.resolve(connection, [id])[id], prefix=self._prefix)
+            found = queries.job(connection, id, prefix=self._prefix)
+            found = found or queries.job(connection, merges.resolve(connection, [id])[id], prefix=self._prefix)
             if found is None or self._prefix + found.queue in self._ownership.foreign_queues(connection):
                 return None
             return _with_workers(connection, [found])[0]
@@ -67,7 +67,7 @@ class SqliteLedger:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._open().snapshot() as connection:
             jobs = self._resolve(connection, ids)
-            infos = _with_workers(connection, tables.find(connection, set(jobs.values()), prefix=self._prefix))
+            infos = _with_workers(connection, queries.find(connection, set(jobs.values()), prefix=self._prefix))
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
@@ -75,20 +75,20 @@ class SqliteLedger:
         """Return a page of the jobs that are meant, newest first. See `Ledger.jobs`."""
         with self._open().snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
-            page = tables.jobs(connection, selection, prefix=self._prefix, hidden=hidden, limit=limit, after=after)
+            page = queries.jobs(connection, selection, prefix=self._prefix, hidden=hidden, limit=limit, after=after)
             return msgspec.structs.replace(page, jobs=_with_workers(connection, page.jobs))
 
     def queues(self) -> frozenset[str]:
         """Return the names of the queues that it has heard of."""
         with self._open().snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection)
-            return tables.queues(connection, prefix=self._prefix, hidden=hidden)
+            return queries.queues(connection, prefix=self._prefix, hidden=hidden)
 
     def tasks(self) -> frozenset[str]:
         """Return the names of the tasks that have recorded jobs."""
         with self._open().snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection)
-            return tables.tasks(connection, prefix=self._prefix, hidden=hidden)
+            return queries.tasks(connection, prefix=self._prefix, hidden=hidden)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
@@ -103,7 +103,7 @@ class SqliteLedger:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""
         with self._open().snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection)
-            return tables.backlog(connection, prefix=self._prefix, hidden=hidden)
+            return queries.backlog(connection, prefix=self._prefix, hidden=hidden)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of how the job ends. See `Ledger.watch`.
@@ -147,7 +147,7 @@ class SqliteLedger:
         """Return how those of these jobs ended that are over."""
         with self._open().snapshot() as connection:
             jobs = self._resolve(connection, ids)
-            found = tables.endings(connection, set(jobs.values()), prefix=self._prefix)
+            found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
     def minutes(self, since: int) -> list[Minute]:

@@ -23,16 +23,16 @@ from typing import NamedTuple
 
 from dibs.brokers.sqlite import cancels, restores
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
-from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.gate import parking
-from dibs.brokers.sqlite.owner import make_directory, open_file
-from dibs.brokers.sqlite.ring import HAS_EPOLL, Ring
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE
+from dibs.brokers.sqlite.notifier import MEMBERS, SLOTS, Board, fifo_path, poke
+from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL, Ring
+from dibs.brokers.sqlite.permissions import make_directory, open_file
+from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.space import shrinking
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.waiting import Waiters
-from dibs.brokers.sqlite.wake import MEMBERS, SLOTS, Board, fifo_path, poke
+from dibs.brokers.tables.schema import insert_into
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
-from dibs.ledger.schema import insert_into
 from dibs.model.message import now_ms
 from dibs.text.commands import shell
 

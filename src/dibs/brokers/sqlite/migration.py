@@ -14,7 +14,7 @@ import sqlite3
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.ledger import schema
+from dibs.brokers.tables import schema
 
 #: The versions that can be brought to this one's.
 OLDER = (1, 2)

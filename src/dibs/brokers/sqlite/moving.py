@@ -19,16 +19,16 @@ from typing import Any
 from dibs.brokers.contract import QueueInfo
 from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveState, Piece, apart, new_mark
 from dibs.brokers.sqlite import cancels, rows
-from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.counts import WAITING
+from dibs.brokers.sqlite.engine import Opened
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
 from dibs.brokers.sqlite.gate import parking
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
-from dibs.brokers.sqlite.opened import Opened
-from dibs.brokers.sqlite.owner import open_file
+from dibs.brokers.sqlite.permissions import open_file
+from dibs.brokers.tables import pruning, queries
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, UnknownQueue
-from dibs.ledger import forgetting, tables
 from dibs.model.message import now_ms
 from dibs.text.commands import command
 
@@ -54,7 +54,7 @@ _NEXT = {
 }
 #: Parked jobs that are due count as ready.
 _NEXT_PARKED = f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
-_COLUMNS = rows.columns(_Marked, due=tables.DUE)
+_COLUMNS = rows.columns(_Marked, due=queries.DUE)
 # Served by the primary key.
 _MARK = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ? << {_STATE_BITS} | state WHERE seq IN (SELECT value FROM json_each(?))
@@ -82,7 +82,7 @@ SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= 1 << {CLAIM
 
 _CAME = "INSERT OR IGNORE INTO dibs_moved (job) VALUES (?)"
 # Served by the index of the ids.
-_TAKEN = f"SELECT task, enqueued, {tables.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
+_TAKEN = f"SELECT task, enqueued, {queries.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
 _ARRIVED = "SELECT job FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET = "DELETE FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
 
@@ -186,7 +186,7 @@ class SqliteSource:
                     f"Another program changed {len(pieces) - len(gone)} of {len(pieces)} jobs in {opened.store.path} "
                     "during the move. Compare the source and the target by hand."
                 )
-            forgetting.forget(connection, ids)
+            pruning.forget(connection, ids)
             connection.execute(_FORGET, (_ids(pieces),))  # of how they came here, should their mover have died then
             cancelled = list(cancels.asked(connection).intersection(ids))
             if cancelled:

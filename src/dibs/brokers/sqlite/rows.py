@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.ledger import tags
-from dibs.ledger.life import BODY_BYTES
-from dibs.ledger.schema import SCHEMA_VERSION, Database, insert_into, select_list
-from dibs.ledger.tables import BODY, LAST_MS, read_time
+from dibs.brokers.tables import tags
+from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
+from dibs.brokers.tables.schema import SCHEMA_VERSION, Database, insert_into, select_list
+from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import Message, now_ms

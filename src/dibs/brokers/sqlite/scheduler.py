@@ -12,15 +12,15 @@ import msgspec
 
 from dibs.brokers import schedules
 from dibs.brokers.sqlite import rows
-from dibs.brokers.sqlite.commits import ADD_QUEUE
 from dibs.brokers.sqlite.gate import parking
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE
 from dibs.brokers.sqlite.liveness import Standing, Worker, examine
+from dibs.brokers.sqlite.notifier import Board
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.brokers.sqlite.store import Store
-from dibs.brokers.sqlite.wake import Board
+from dibs.brokers.tables import queries
 from dibs.errors import BrokerError
-from dibs.ledger import tables
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message, now_ms
 from dibs.schedules.members import Member
@@ -86,7 +86,7 @@ class SqliteScheduler:
 
     def find_jobs(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """See `Jobs.find_jobs`."""
-        return {job.id: job for job in tables.find(self._connection, ids, prefix=self._prefix)}
+        return {job.id: job for job in queries.find(self._connection, ids, prefix=self._prefix)}
 
     def enqueue(self, job: Message) -> str | None:
         """See `Jobs.enqueue`. Ids are unique per file, so one that another namespace uses gets a number."""

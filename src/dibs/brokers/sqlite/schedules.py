@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.sqlite.deadlocks import refuse_deadlock
+from dibs.brokers.sqlite.engine import Opened
 from dibs.brokers.sqlite.locks import writers
-from dibs.brokers.sqlite.opened import Opened
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.records import Record

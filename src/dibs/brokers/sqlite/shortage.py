@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
-from dibs.ledger import forgetting
+from dibs.brokers.tables import pruning
 from dibs.model.message import now_ms
 from dibs.model.raised import CLASS_LINE, error_class, gist
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
@@ -81,7 +81,7 @@ class Shortage:
                 found = dict(self._connection.execute(_FINISHED, (ended, most)).fetchall())
                 if found:
                     self._connection.execute(_DELETE, (json.dumps(list(found)),))
-                    forgetting.forget(self._connection, found.values())
+                    pruning.forget(self._connection, found.values())
             return bool(found)
 
         return deleting(self._connection, delete, _AT_ONCE)

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from dibs.brokers.sqlite.checkpoints import wal_bytes
 from dibs.brokers.sqlite.errors import DiskFull, full
-from dibs.brokers.sqlite.owner import open_file
+from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.room import LEAST_BYTES, Room
 
 _LOG = logging.getLogger("dibs.sqlite")

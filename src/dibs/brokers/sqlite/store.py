@@ -26,14 +26,14 @@ from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
 from dibs.brokers.sqlite.locks import writers
-from dibs.brokers.sqlite.owner import make_directory
-from dibs.brokers.sqlite.place import check_place
+from dibs.brokers.sqlite.path_checks import check_place
+from dibs.brokers.sqlite.permissions import make_directory
 from dibs.brokers.sqlite.room import Room
 from dibs.brokers.sqlite.space import Space
 from dibs.brokers.sqlite.transactions import begin, roll_back
+from dibs.brokers.tables import schema
+from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
-from dibs.ledger import schema
-from dibs.ledger.schema import SCHEMA_VERSION
 from dibs.text.commands import url_setting
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"

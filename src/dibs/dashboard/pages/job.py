@@ -6,11 +6,11 @@ import json
 from typing import Any
 
 from dibs.client.limits import read_blockers
-from dibs.dashboard.lifeline import draw
+from dibs.dashboard.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty, whole
-from dibs.ledger.life import JobInfo
+from dibs.ledger.job_info import JobInfo
 from dibs.model.message import now_ms
 
 

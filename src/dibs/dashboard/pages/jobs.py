@@ -7,7 +7,7 @@ from typing import Literal
 from dibs.dashboard.filters import resolve
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
-from dibs.ledger.life import STATUSES, Status
+from dibs.ledger.job_info import STATUSES, Status
 from dibs.model.message import now_ms
 from dibs.text.spelling import nearest
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
-from dibs.doctor.limits import check_gate
 from dibs.model.message import now_ms
+from dibs.tools.doctor.limits import check_gate
 
 
 def look(source: DataSource, query: Query) -> Shown:

@@ -294,7 +294,7 @@ async def _alarm(connection: Connection, exchange: str) -> str | None:
     publisher = await Publisher[None].open(connection, lambda *_: None, lambda: tell(None))
     publisher.channel.watch(lambda _: tell(None))  # the server refused the message, so it has read it
     header = codec.encode({"app_id": "dibs"})
-    publisher.publish([(Envelope(exchange, f"dibs.doctor.{os.urandom(8).hex()}", header, b""), None)])
+    publisher.publish([(Envelope(exchange, f"dibs.tools.doctor.{os.urandom(8).hex()}", header, b""), None)])
     try:
         async with asyncio.timeout(_ALARM_TIMEOUT):
             return await said

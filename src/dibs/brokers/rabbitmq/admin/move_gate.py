@@ -7,9 +7,9 @@ from collections.abc import Generator, Sequence
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.move_contract import Piece, apart
-from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+from dibs.brokers.rabbitmq.gate.drainer import Taker
+from dibs.brokers.rabbitmq.gate.leader import Coordinator
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
-from dibs.brokers.rabbitmq.gate.taker import Taker
 
 
 class GateSource:

@@ -12,7 +12,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
-from dibs.brokers.rabbitmq.gate.roster import Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import Roster
 
 #: No job starts while a report is made. So a report is reused for one second per this many jobs.
 _JOBS_PER_SECOND = 10_000

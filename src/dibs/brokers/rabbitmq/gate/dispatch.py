@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
-from dibs.brokers.rabbitmq.gate.roster import Peer, Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import Peer, Roster
 from dibs.brokers.waitlist import Ticket, Waitlist
 from dibs.model.keys import mark_undeclared
 

@@ -15,7 +15,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import subscribe
 from dibs.brokers.rabbitmq.gate import backlog, protocol
 from dibs.brokers.rabbitmq.gate.backlog import Backlog
-from dibs.brokers.rabbitmq.gate.owner import Owner
+from dibs.brokers.rabbitmq.gate.leader_state import Owner
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.stamp import read_stamp
 from dibs.errors import BrokerError

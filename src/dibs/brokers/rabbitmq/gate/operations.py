@@ -14,9 +14,9 @@ import msgspec
 
 from dibs.brokers.gate import Blocker, GateReport, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
-from dibs.brokers.rabbitmq.gate.asker import Asker
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
+from dibs.brokers.rabbitmq.gate.rpc_client import Asker
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
@@ -25,7 +25,7 @@ from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
+    from dibs.brokers.rabbitmq.gate.leader import Coordinator
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 
 #: Seconds that counting waits for the owner, which does not answer while it takes over.
@@ -138,7 +138,7 @@ class RabbitGate:
         """Delete the due gated jobs of a queue, and return their number."""
         if (coordinator := self.stand_by()) is None:
             return 0
-        from dibs.brokers.rabbitmq.gate.taker import Taker  # noqa: PLC0415 -- most apps never need it
+        from dibs.brokers.rabbitmq.gate.drainer import Taker  # noqa: PLC0415 -- most apps never need it
 
         count = 0
         with (
@@ -159,7 +159,7 @@ class RabbitGate:
         self._read_control()
         if not self._is_in_use() and self._depth() is None:  # the control stream may have been deleted
             return None
-        from dibs.brokers.rabbitmq.gate.coordinator import Coordinator  # noqa: PLC0415 -- most apps never need it
+        from dibs.brokers.rabbitmq.gate.leader import Coordinator  # noqa: PLC0415 -- most apps never need it
 
         self.context.producer().link.run(self.context.declare, self.context.timeout, "declaring the gate's queues")
         return Coordinator(self.context)

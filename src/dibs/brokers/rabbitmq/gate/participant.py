@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.coordinator import Coordinator
 from dibs.brokers.rabbitmq.gate.health import GateHealth
+from dibs.brokers.rabbitmq.gate.leader import Coordinator
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT

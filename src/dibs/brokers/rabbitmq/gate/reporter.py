@@ -10,9 +10,9 @@ from typing import Protocol
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.holdings import Holdings
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Gone, Offer, Order, Report, Signal, to_reports
+from dibs.brokers.rabbitmq.gate.worker_state import Holdings
 
 #: Further changes are batched while this many reports are unconfirmed.
 _IN_FLIGHT = 2

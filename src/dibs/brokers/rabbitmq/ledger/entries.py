@@ -15,7 +15,7 @@ from typing import assert_never
 
 import msgspec
 
-from dibs.ledger.life import BODY_BYTES, PRIVATE_NOTE, body_note
+from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.codec import ENCODER
 from dibs.model.headers import TAGS, user_headers
 from dibs.model.keys import read_keys
@@ -94,7 +94,7 @@ class Noted(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
     id: str
     at: int
-    #: As `dibs.ledger.life.Progress`, in JSON; None: nothing new.
+    #: As `dibs.ledger.job_info.Progress`, in JSON; None: nothing new.
     progress: bytes | None
     #: None: nothing new.
     log: list[str] | None

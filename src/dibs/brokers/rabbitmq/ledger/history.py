@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued, Interrupted, Merged, Noted
-from dibs.ledger.tags import read_headers
+from dibs.brokers.tables.tags import read_headers
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
 #: States as the tables number them.

@@ -38,7 +38,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
-from dibs.ledger import forgetting, schema, tags
+from dibs.brokers.tables import pruning, schema, tags
 from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
@@ -176,7 +176,7 @@ class Index:
 
     def prune(self) -> None:
         """Forget some of what was over for longer than it is to be kept, if there is any."""
-        if forgetting.has_forgettable(self._connection, now := now_ms()):
+        if pruning.has_forgettable(self._connection, now := now_ms()):
             with self._transaction():
                 self._prune(now)
 
@@ -374,7 +374,7 @@ class Index:
         # What was purged or dropped may come back, when it turns out that it was running, or replayed. What is over
         # for so long that it was forgotten may not.
         past = {a.id for a in jobs if a.id in gone and a.state in {DONE, CANCELLED}}
-        forgetting.forget_lives(self._connection, past)
+        pruning.forget_lives(self._connection, past)
         living = [a for a in jobs if a.id not in past]
         told = [a for a in living if a.id not in gone]
         many(_DELETE_NOTES, [(a.id,) for a in living if a.id in gone])

@@ -18,10 +18,10 @@ from dibs.brokers.rabbitmq.ledger import merges
 from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.tables import history, queries
+from dibs.brokers.tables.ready import ready_times
 from dibs.errors import BrokerBusy
-from dibs.ledger import history, tables
-from dibs.ledger.life import Backlog, Ending, JobInfo, JobSelection, Page, Status
-from dibs.ledger.ready import ready_times
+from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -114,7 +114,7 @@ class RabbitLedger:
         """Return all that is known of a job. See `Ledger.job`."""
         self.refresh()
         follower = self._follower()
-        found = follower.ask(lambda connection: tables.job(connection, merges.resolve(connection, [id]).get(id, id)))
+        found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
         if found is None or found.status not in _WAITING:
             return found
         told = self._replies().call_roll(self._timeout)
@@ -141,7 +141,7 @@ class RabbitLedger:
     def count_gated(self, queues: Collection[str]) -> dict[str, int]:
         """Return the number of unique and limited jobs that are due and have not ended, by queue."""
         self.refresh()
-        times = tables.PARKED, tables.PARKED + now_ms()
+        times = queries.PARKED, queries.PARKED + now_ms()
         return self._follower().ask(
             lambda connection: {queue: connection.execute(_GATED, (queue, *times)).fetchone()[0] for queue in queues}
         )
@@ -173,12 +173,12 @@ class RabbitLedger:
     def queues(self) -> frozenset[str]:
         """Return the names of the queues that it has heard of."""
         self.refresh()
-        return self._follower().ask(tables.queues)
+        return self._follower().ask(queries.queues)
 
     def tasks(self) -> frozenset[str]:
         """Return the names of the tasks whose jobs it knows."""
         self.refresh()
-        return self._follower().ask(tables.tasks)
+        return self._follower().ask(queries.tasks)
 
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. See `Ledger.ready_since`."""
@@ -189,7 +189,7 @@ class RabbitLedger:
     def backlog(self) -> Backlog:
         """Return how many jobs are not over, by queue and task. See `Ledger.backlog`."""
         self.refresh()
-        return self._follower().ask(tables.backlog)
+        return self._follower().ask(queries.backlog)
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of how the job ends. See `Ledger.watch`."""
@@ -215,7 +215,7 @@ class RabbitLedger:
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         """Return how those of these jobs ended that are over. See `Ledger.endings`."""
         self.refresh()
-        return self._follower().ask(lambda connection: _follow_merges(connection, ids, tables.endings))
+        return self._follower().ask(lambda connection: _follow_merges(connection, ids, queries.endings))
 
     def minutes(self, since: int) -> list[Minute]:
         """Return what was recorded by minute and queue. See `Ledger.minutes`."""
@@ -329,7 +329,7 @@ def _look_up(
     ids = {merged.get(job_id, job_id) for job_id in ids}
     listed = json.dumps(list(ids))
     known, gone = ({job_id for (job_id,) in connection.execute(each, (listed,))} for each in (_KNOWN, _GONE))
-    return place, merged, tables.endings(connection, ids), known, gone
+    return place, merged, queries.endings(connection, ids), known, gone
 
 
 def _follow_merges(
@@ -344,7 +344,7 @@ def _follow_merges(
 
 
 def _find(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, JobInfo]:
-    return {job.id: job for job in tables.find(connection, ids)}
+    return {job.id: job for job in queries.find(connection, ids)}
 
 
 def _ready_since(connection: sqlite3.Connection, queues: Collection[str], running: Collection[str]) -> dict[str, int]:
@@ -362,7 +362,7 @@ def _ready_since(connection: sqlite3.Connection, queues: Collection[str], runnin
 
 
 def _page(connection: sqlite3.Connection, selection: JobSelection, limit: int, after: str | None) -> Page:
-    return tables.jobs(connection, selection, limit=limit, after=after, budget=_BUDGET, has_tasks=True)
+    return queries.jobs(connection, selection, limit=limit, after=after, budget=_BUDGET, has_tasks=True)
 
 
 def _running(ask: Callable[[], list[WorkerInfo]]) -> tuple[dict[str, tuple[Running, WorkerInfo]], str | None]:

@@ -31,7 +31,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
 from dibs.brokers.rabbitmq.ledger.results import ResultWatcher
 from dibs.brokers.rabbitmq.ledger.streams import Streams, refusal
 from dibs.errors import AccessRefused, BrokerBusy, DibsError, UsageError
-from dibs.ledger.life import Ending
+from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
 from dibs.model.url import Address

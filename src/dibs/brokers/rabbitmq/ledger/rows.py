@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
-from dibs.ledger.tables import PARKED
+from dibs.brokers.tables.queries import PARKED
 
 #: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
 COLUMNS = (

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.history import JobHistory
-from dibs.ledger import history
+from dibs.brokers.tables import history
 from dibs.ledger.tally import KINDS, Tally
 
 #: A message's enqueue time is rounded down to this many ms. The producer's ledger entry is exact.

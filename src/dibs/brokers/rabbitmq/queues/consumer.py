@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.queues.wire import Death
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
-from dibs.ledger.life import Note
+from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn

@@ -22,9 +22,9 @@ from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules import topology
+from dibs.brokers.rabbitmq.schedules.leader import Owner
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, publish
 from dibs.brokers.rabbitmq.schedules.outbox import Outbox
-from dibs.brokers.rabbitmq.schedules.owner import Owner
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left
 from dibs.brokers.rabbitmq.schedules.tracker import Tracker
 from dibs.errors import DibsError, LedgerUnavailable

@@ -16,7 +16,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
-from dibs.brokers.rabbitmq.gate.asker import Asker
+from dibs.brokers.rabbitmq.gate.rpc_client import Asker
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies

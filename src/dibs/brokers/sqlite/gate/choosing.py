@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from dibs.brokers.sqlite.gate import numbers
 from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, decode_keys, unindex
-from dibs.ledger.tables import IS_PARKED
+from dibs.brokers.tables.queries import IS_PARKED
 
 #: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms.
 _AT_ONCE = 2000

@@ -6,7 +6,7 @@ import json
 import sqlite3
 from collections.abc import Collection, Mapping
 
-from dibs.ledger.schema import Database
+from dibs.brokers.tables.schema import Database
 
 _STORE = "INSERT OR REPLACE INTO dibs_merges (call, job) VALUES (?, ?)"
 # Served by the primary key and the index of the ids.

@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from dibs.ledger.schema import Database
-from dibs.ledger.tables import DUE, IS_PARKED, PARKED
+from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED
+from dibs.brokers.tables.schema import Database
 from dibs.model.keys import KEYS, Keys, read_keys
 from dibs.model.merging import Merges
 from dibs.model.message import Message, now_ms

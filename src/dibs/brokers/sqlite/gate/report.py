@@ -7,12 +7,12 @@ import sqlite3
 from collections.abc import Callable
 
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.sqlite.engine import Opened
 from dibs.brokers.sqlite.gate import numbers
 from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, blocked_queues, decode_keys
-from dibs.brokers.sqlite.opened import Opened
+from dibs.brokers.sqlite.notifier import SLOTS
 from dibs.brokers.sqlite.ownership import Ownership
-from dibs.brokers.sqlite.wake import SLOTS
-from dibs.ledger.tables import IS_PARKED, PARKED
+from dibs.brokers.tables.queries import IS_PARKED, PARKED
 from dibs.model.message import now_ms
 
 _IS_OURS = """queue IN (

@@ -1,0 +1,108 @@
+"""Takes waiting jobs out of the gate, for a move or a purge.
+
+To the owner, a taker is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Collection, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.move_contract import BATCH
+from dibs.brokers.rabbitmq.amqp.background import wait_at_most
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.election import Candidate
+from dibs.brokers.rabbitmq.gate.context import GateContext
+from dibs.brokers.rabbitmq.gate.leader import Coordinator
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Order
+from dibs.brokers.rabbitmq.gate.reporter import Reporter
+from dibs.errors import BrokerError, BrokerUnavailable
+
+#: Seconds that a takeover may last while its owner keeps sending orders, and between checks for errors.
+_TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 300.0, 0.1
+_DOING = "taking unique and limited jobs"
+
+
+class Taker:
+    """One pass over the jobs of some queues. Used by one thread. Its methods raise a `BrokerError`."""
+
+    def __init__(
+        self, context: GateContext, coordinator: Coordinator, queues: Sequence[str], state: PurgeState
+    ) -> None:
+        """Connect. `coordinator` becomes the owner if no worker runs."""
+        self._timeout = context.timeout
+        self._coordinator = coordinator
+        self._offer = Offer(list(queues), takes=state)
+        self._batch: list[Assignment] = []
+        self._is_over = self._is_lost = False
+        self._heard = 0.0
+        self._news = asyncio.Event()
+        #: The tokens that may be stored elsewhere. The next move sees that by their `returns`.
+        self.doubtful: set[str] = set()
+        self._reporter = Reporter(context, self)
+        self._link = Candidate(context.address, "gate-taker", self._reporter.serve)
+
+    def take(self) -> list[Assignment]:
+        """Return the next batch. An empty one is the end."""
+        return self._link.run(self._take, _TAKEOVER_TIMEOUT, _DOING)
+
+    def end(self, jobs: Collection[Assignment]) -> None:
+        """Delete jobs for good."""
+        self._link.run(partial(self._end, jobs), self._timeout, _DOING)
+
+    def close(self) -> None:
+        """Give back the jobs that have not ended, and disconnect."""
+        if self._reporter.is_connected:
+            with contextlib.suppress(BrokerError):  # the owner notices the lost inbox
+                self._link.run(self._leave, self._timeout, _DOING)
+        self._link.close()
+
+    # The methods below run on the I/O thread.
+
+    def offer(self) -> Offer:
+        """See `Recipient.offer`."""
+        return self._offer
+
+    def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
+        """See `Recipient.on_order`."""
+        if jobs:
+            self._batch += jobs
+            self._offer = replace(self._offer, room=0)
+        self._is_over, self._heard = order.has_more is False, time.monotonic()
+        self._news.set()
+
+    def on_connection(self, *, is_open: bool) -> None:
+        """See `Recipient.on_connection`."""
+        self._is_lost |= not is_open
+
+    async def _take(self, _: Connection) -> list[Assignment]:
+        self._offer, self._heard = replace(self._offer, room=BATCH), time.monotonic()
+        self._reporter.report_soon()
+        while not (self._batch or self._is_over):
+            if error := self._link.error or self._coordinator.link.error:
+                raise error
+            if self._is_lost or time.monotonic() - self._heard > self._timeout:
+                raise BrokerUnavailable(f"{self._link.location} stopped answering while {_DOING}. Try again.")
+            self._news.clear()
+            await wait_at_most(self._news, _CHECK_INTERVAL)
+        async with asyncio.timeout(self._timeout):
+            await self._reporter.flush()  # so that the batch is doubtful if this process is killed
+        batch, self._batch = self._batch, []
+        return batch
+
+    async def _end(self, jobs: Collection[Assignment], _: Connection) -> None:
+        for job in jobs:
+            self._reporter.holdings.end(job.token)
+        await self._reporter.flush()
+
+    async def _leave(self, connection: Connection) -> None:
+        self._offer, holdings = Offer(), self._reporter.holdings
+        for token in holdings.holds.keys() - self.doubtful:
+            holdings.give_back(token)
+        await self._reporter.leave(connection)

@@ -1,0 +1,442 @@
+"""The owner's decisions. The caller feeds it messages and ticks, and carries out each `Step` before the next.
+
+A new owner starts and merges nothing until it has taken over:
+
+1. It reads the reports up to its marker. Requeued ones come first, so it knows every worker of a former owner.
+2. It begins a higher term, and waits until each of those workers has reported that term or is gone.
+3. It reads the jobs up to its marker. Only their order and merging depend on this, not the limits.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from itertools import islice
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.brokers.rabbitmq.gate.answers import Answers
+from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES, Dispatcher
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Gone, Marker, Order, Question, Report, Signal
+from dibs.brokers.rabbitmq.gate.worker_registry import Peer, Roster
+from dibs.brokers.rabbitmq.ledger import entries
+from dibs.brokers.rabbitmq.ledger.control import ControlState
+from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Merged
+from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
+from dibs.brokers.waitlist import Waitlist
+from dibs.errors import BrokerUnavailable
+from dibs.model.merging import DroppedHeader, bring_forward, find_dropped
+from dibs.model.message import Message
+from dibs.outcome import Cancelled
+
+#: Ticks after which a job is published again, against the consumer timeout and the growth of the queue's log.
+RENEW_AFTER = 600
+#: Redeliveries after which it is published again, because a policy may set a delivery limit.
+_MAX_REDELIVERIES = 5
+#: Ticks without a report until the owner sends itself a marker, and resigns: a partition may have replaced it.
+_PROBE_AFTER, RESIGN_AFTER = 5, 30
+#: Ticks for which a replaced report stays unacknowledged, so that the jobs that it ended are acknowledged first.
+_LINGER = 2
+#: How many ended tokens and merged ids are remembered.
+_MAX_ENDED, _MAX_ALIASES = 200_000, 10_000
+#: The most tokens in `replaces`, which must fit one frame. After a crash, further calls are merged again.
+MAX_REPLACES = 1000
+#: The most arrivals and renewals in one step.
+_STEP_ARRIVALS, _STEP_RENEWALS = 5000, 200
+
+
+class Step(msgspec.Struct):
+    """The effects of decisions, in the order in which they must take place. A crash between any two loses nothing."""
+
+    #: Ledger entries, each with the `reply_to` of its job. Wait for their confirm.
+    records: list[tuple[Entry, object]] = []
+    #: Jobs to publish again. Wait for their confirm.
+    copies: list[tuple[Message, Stamp]] = []
+    #: The receipts to acknowledge.
+    acknowledged: list[Any] = []
+    to_inboxes: list[tuple[str, Order | Answer]] = []
+    to_reports: list[Marker | Gone] = []
+    to_jobs: list[Marker] = []
+    dropped_headers: list[DroppedHeader] = []
+    #: When to take the next step even if nothing arrives, in ms since 1970.
+    next_at: int | None = None
+
+
+class Owner:
+    """One term. A receipt is any value but None by which the caller acknowledges a delivery."""
+
+    def __init__(self, backlog: Backlog, control: ControlState, *, worker: str, max_silence: int) -> None:
+        """`worker` names this process in the ledger. See `Roster` for `max_silence`."""
+        self._backlog = backlog
+        self._control = control
+        self._worker = worker
+        self._name = new_token()
+        self._waitlist = Waitlist()
+        self.roster = Roster(self._waitlist, max_silence=max_silence)
+        self._dispatcher = Dispatcher(backlog, self.roster, self._waitlist)
+        self._answers = Answers(backlog, self.roster)
+        self._step = Step(to_reports=[Marker(self._name)])
+        self._ticks = self._silence = 0
+        #: Whether the takeover is complete.
+        self.is_ready = False
+        #: The counts of the last marker that was sent to the queue of jobs, and of the last one that came back.
+        self._marker_sent = self._marker_read = 0
+        #: Questions and selections, each with the marker for which it waits and its receipt.
+        self._deferred: deque[tuple[int, Question | Peer, object]] = deque()
+        self._arrivals: deque[GatedJob | CancelNotice] = deque()
+        #: The receipts of replaced reports, each with its tick.
+        self._spent: deque[tuple[int, object]] = deque()
+        self._ended: OrderedDict[str, None] = OrderedDict()
+        #: Whether the next step acknowledges copies of jobs that have ended.
+        self._drops_copies = False
+        #: The job of each recently merged call, by id. The ledger has the older ones.
+        self._aliases: OrderedDict[str, str] = OrderedDict()
+        #: During the takeover: the returns of unread jobs whose workers are gone.
+        self._returns: dict[str, int] = {}
+        #: The tokens to renew early.
+        self._stale: set[str] = set()
+        #: The ids to compare with the cancel requests, and the control stream's offset at the last full comparison.
+        self._unchecked: set[str] = set()
+        self._checked = 0
+        #: The headers of the targets of this step's merges, by token. A large job is loaded only once.
+        self._kept: dict[str, dict[str, Any]] = {}
+
+    @property
+    def reads_jobs(self) -> bool:
+        """Whether the roll call is over, so that the caller must consume the queue of jobs."""
+        return self._marker_sent > 0
+
+    def on_report(self, signal: Signal | None, receipt: object) -> None:
+        """Take a message from the queue of reports."""
+        self._silence = 0
+        match signal:
+            case Report():
+                self._update(signal, receipt)
+            case Gone():
+                self._remove(signal.inbox)
+                self._spent.append((self._ticks, receipt))
+            case Question():
+                self._defer(signal, receipt)
+            case _:
+                self._step.acknowledged.append(receipt)
+                if signal == Marker(self._name) and not self.roster.term:
+                    self.roster.call_roll()
+
+    def on_job(self, message: Message, stamp: Stamp, receipt: object, redeliveries: int = 0) -> None:
+        """Take a job from the queue of jobs."""
+        for token in stamp.replaces:
+            self._end(token)
+        if stamp.token in self._ended:
+            self._step.acknowledged.append(receipt)
+            self._drops_copies = True
+            return
+        if (job := self._backlog.jobs.get(stamp.token)) is None:
+            job = self._backlog.add(message, stamp)
+            self._arrivals.append(job)
+        self._acknowledge(job)  # an older copy
+        job.receipt, job.is_spared = receipt, False
+        self._backlog.touch(job, self._ticks)
+        self._count_returns(job.token, max(message.returns, self._returns.pop(job.token, 0)))
+        if redeliveries >= _MAX_REDELIVERIES:
+            self._stale.add(job.token)
+
+    def on_notice(self, signal: Signal | None, receipt: object) -> None:
+        """Take any other message from the queue of jobs."""
+        self._step.acknowledged.append(receipt)
+        if isinstance(signal, CancelNotice):
+            self._arrivals.append(signal)
+        elif isinstance(signal, Marker) and signal.owner == self._name:
+            self._marker_read = max(self._marker_read, signal.count)
+
+    def tick(self) -> None:
+        """Note that `TICK` seconds have passed."""
+        self._ticks += 1
+        self._silence += 1
+        self.roster.tick()
+        # A purge on the server may have removed a marker.
+        if not self.roster.term or self._silence >= _PROBE_AFTER:
+            self._step.to_reports.append(Marker(self._name))
+        if self._marker_read < self._marker_sent:
+            self._step.to_jobs.append(Marker(self._name, self._marker_sent))
+        while self.is_ready and self._spent and self._spent[0][0] + _LINGER <= self._ticks:
+            self._step.acknowledged.append(self._spent.popleft()[1])
+
+    def step(self, now: int, *, is_full: bool = False) -> Step:
+        """Decide all that can be decided. `is_full` says that the caller can read no more jobs for now.
+
+        Raises:
+            BrokerUnavailable: another owner may have been elected. The caller must close its connection.
+        """
+        self._check_term()
+        self._take_over(is_full=is_full)
+        if self.is_ready:
+            self._admit(now)
+            if self._arrivals:
+                self._step.next_at = now
+            else:
+                self._decide(now, is_full=is_full)
+        step, self._step, self._drops_copies = self._step, Step(), False
+        for peer, order in self.roster.take_orders():
+            if peer.is_gone:
+                step.to_reports.append(Gone(peer.inbox))
+            else:
+                order.regained[:] = [token for token in order.regained if token in self._backlog.jobs]
+                step.to_inboxes.append((peer.inbox, order))
+        return step
+
+    def _check_term(self) -> None:
+        if self._silence > RESIGN_AFTER:
+            raise BrokerUnavailable("The queue of reports no longer delivers to this owner.")
+        if any(0 < self.roster.term < peer.report.seen[0] for peer in self.roster.peers.values()):
+            raise BrokerUnavailable("A worker has heard from a later owner.")
+
+    def _take_over(self, *, is_full: bool) -> None:
+        if not self.reads_jobs:
+            if self.roster.has_all_answers:
+                self._send_marker()
+            return
+        if self._deferred and self._deferred[-1][0] > self._marker_sent:
+            self._send_marker()
+        if is_full:  # a marker would not come back
+            self._marker_read = self._marker_sent
+            self._step.to_jobs.clear()
+        if self._marker_read and not self.is_ready:
+            self.is_ready = True
+            self._arrivals = deque(sorted(self._arrivals, key=lambda each: each.place))  # renewals changed the order
+            self._spent = deque((self._ticks, receipt) for _, receipt in self._spent)
+            self._returns.clear()
+
+    def _send_marker(self) -> None:
+        self._marker_sent += 1
+        self._step.to_jobs.append(Marker(self._name, self._marker_sent))
+
+    def _defer(self, work: Question | Peer, receipt: object) -> None:
+        """Postpone work until all jobs that were enqueued before it have been read."""
+        self._deferred.append((self._marker_sent + 1, work, receipt))
+
+    def _decide(self, now: int, *, is_full: bool) -> None:
+        overrides = self._control.limits
+        self._waitlist.set_numbers({**self.roster.declared_limits, **overrides})
+        self._apply_cancels(now)
+        questions = []
+        while self._deferred and self._deferred[0][0] <= self._marker_read:
+            _, work, receipt = self._deferred.popleft()
+            if isinstance(work, Peer):
+                self._dispatcher.select(work, now, is_full=is_full, gains_room=self._drops_copies)
+            else:
+                questions.append(work)
+                self._step.acknowledged.append(receipt)
+        self._step.next_at = self._dispatcher.dispatch(now)
+        for question in questions:
+            answer = self._answers.answer(question, overrides, now, is_full=is_full)
+            self._step.to_inboxes.append((question.inbox, answer))
+        for peer in self.roster.peers.values():
+            if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
+                peer.needs_selection, self._step.next_at = False, now
+                self._defer(peer, None)
+        if self._renew():
+            self._step.next_at = now
+
+    # Workers
+
+    def _update(self, report: Report, receipt: object) -> None:
+        for token in report.ended:
+            self._end(token)
+        peer = self.roster.peers.get(report.inbox) or Peer(report)
+        if report.serial < peer.report.serial:
+            self._spent.append((self._ticks, receipt))
+            return
+        if peer.receipt is not None:
+            if self.is_ready or peer.report.ended:
+                self._spent.append((self._ticks, peer.receipt))
+            else:  # a long takeover must not use up the prefetch
+                self._step.acknowledged.append(peer.receipt)
+        peer.receipt = receipt
+        for token in self.roster.update(peer, report):
+            if token in report.declined:
+                self._merge_again(token)
+            self._line_up(token)
+
+    def _remove(self, inbox: str) -> None:
+        if (peer := self.roster.peers.get(inbox)) is None:
+            return
+        self._spent.append((self._ticks, peer.receipt))
+        for token, hold in peer.report.holds.items():
+            self._count_returns(token, hold.returns + 1)  # the same result if the next owner reads the report again
+        for token in self.roster.remove(peer):
+            self._line_up(token)
+
+    def _count_returns(self, token: str, returns: int) -> None:
+        if (job := self._backlog.jobs.get(token)) is None:
+            if not self.is_ready:
+                self._returns[token] = max(returns, self._returns.get(token, 0))
+        elif returns > job.message.returns:
+            job.message = replace(job.message, returns=returns)
+            self._stale.add(token)
+
+    # Arrivals and merges
+
+    def _admit(self, now: int) -> None:
+        """Merge each new call into a job of its key, or let it wait."""
+        merges: dict[str, list[str]] = {}
+        size = 0
+        for _ in range(min(len(self._arrivals), _STEP_ARRIVALS)):
+            job = self._arrivals.popleft()
+            if isinstance(job, CancelNotice):
+                self._on_cancel_notice(job, now)
+            elif self._backlog.jobs.get(job.token) is not job:
+                continue  # it has ended meanwhile
+            elif (target := self._find_target(job, now)) is None:
+                job.is_admitted = True
+                self._aliases.pop(job.message.id, None)
+                self._line_up(job.token)
+            elif self._merge(job, target, now):
+                size += 0 if target.token in merges else target.size_bytes
+                merges.setdefault(target.token, []).append(job.token)
+                if size >= STEP_BYTES:
+                    break
+        self._kept.clear()
+        for token, calls in merges.items():
+            if (target := self._backlog.jobs.get(token)) is not None:
+                # With a new token, no run that began before these calls can end the job.
+                self._backlog.rename(target, new_token())
+                self._end(token)
+                self._line_up(target.token)
+                self._publish(target, [token, *calls][:MAX_REPLACES])
+
+    def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
+        if not (call.is_call and call.keys.unique) or call.token in self.roster.holders:
+            return None
+        while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
+            waiting = self._backlog.jobs[ticket.token]
+            if waiting.message.id == call.keys.follows:  # its worker was lost, or gave it back
+                return None
+            if not self._was_cancelled(waiting, before=call):
+                return waiting
+            self._cancel(waiting, now)
+        if call.keys.skips and (token := self.roster.find_running(call.keys.unique)) is not None:
+            running = self._backlog.jobs.get(token)
+            if running is not None and not self._was_cancelled(running, before=call):
+                return running
+        return None
+
+    def _merge(self, call: GatedJob, target: GatedJob, now: int) -> bool:
+        """End a call, and bring its target forward. Return False if the target runs, and so stays as it is."""
+        message, is_waiting = self._backlog.load(call), target.token not in self.roster.holders
+        if target.token not in self._kept:
+            self._kept[target.token] = self._backlog.load(target).headers
+        self._step.dropped_headers += find_dropped(message, self._kept[target.token])
+        if is_waiting:
+            target.message = bring_forward(target.message, message)
+            for queue in call.keys.waits_in(message.queue):
+                target.keys = target.keys.with_queue(target.message.queue, queue)
+            self._line_up(target.token)
+        job, called = target.message, max(call.place // 1_000_000, message.enqueued or 0)
+        merged = Merged(message.id, job.id, max(now, called), job.due, job.priority, job.expires)
+        self._step.records.append((merged, message.properties.get("reply_to")))
+        if message.id == job.id:  # the ledger ignores outcomes from before the newest enqueue of an id
+            target.message = replace(job, enqueued=message.enqueued)
+        if message.id != job.id or not is_waiting:
+            self._step.records.append((Dropped([message.id], message.queue, called), None))
+            _remember(self._aliases, message.id, job.id, _MAX_ALIASES)
+        self._end(call.token)
+        return is_waiting
+
+    def _merge_again(self, token: str) -> None:
+        """Reconsider the call that arrived while this job was on its way to a worker that then declined it."""
+        job = self._backlog.jobs.get(token)
+        if job is not None and (ticket := self._waitlist.find_waiting(job.keys.unique, 0)) is not None:
+            call = self._backlog.jobs[ticket.token]
+            if call.is_call and call.place > job.place:
+                call.is_admitted = False
+                self._waitlist.remove(call.token)
+                self._arrivals.appendleft(call)
+
+    def _line_up(self, token: str) -> None:
+        job = self._backlog.jobs.get(token)
+        if job is not None and job.is_admitted and token not in self.roster.holders:
+            self._waitlist.add(job.ticket)
+            if job.is_cancelled or job.message.id in self._control.cancels:
+                self._unchecked.add(job.message.id)
+
+    # Cancels
+
+    def _on_cancel_notice(self, notice: CancelNotice, now: int) -> None:
+        for job_id in notice.ids:
+            for job in self._backlog.find(self._aliases.get(job_id, job_id)):
+                if job.is_admitted:  # otherwise it was enqueued after the notice
+                    self._cancel(job, now)
+
+    def _apply_cancels(self, now: int) -> None:
+        """Apply the control stream, which also covers retries and the cancel requests of older versions."""
+        ids, self._unchecked = self._unchecked, set()
+        if self._checked != self._control.place:
+            self._checked = self._control.place
+            ids |= self._backlog.tokens.keys() & self._control.cancels.keys()
+        for job_id in ids:
+            for job in self._backlog.find(job_id):
+                if job.is_cancelled or self._control.means(job.message):
+                    self._cancel(job, now)
+
+    def _was_cancelled(self, job: GatedJob, *, before: GatedJob) -> bool:
+        at = self._control.cancels.get(job.message.id)
+        is_earlier = at is not None and at < before.place // 1_000_000
+        return job.is_cancelled or (is_earlier and self._control.means(job.message))
+
+    def _cancel(self, job: GatedJob, now: int) -> None:
+        if holders := self.roster.holders.get(job.token):
+            job.is_cancelled = True
+            for peer in holders:
+                peer.cancelled.append(job.token)
+            return
+        message = self._backlog.load(job)
+        ended = entries.ended(message, Cancelled(), self._worker, now)
+        self._step.records.append((ended, message.properties.get("reply_to")))
+        self._end(job.token)
+
+    # Renewals and ends
+
+    def _renew(self) -> bool:
+        """Publish some old jobs again under their tokens. Return whether more are left."""
+        jobs, size = self._backlog.jobs, 0
+        while jobs and (oldest := next(iter(jobs.values()))).since + RENEW_AFTER <= self._ticks:
+            self._backlog.touch(oldest, self._ticks)
+            if oldest.is_spared or oldest.token not in self.roster.holders:
+                self._stale.add(oldest.token)
+            oldest.is_spared = True
+        for token in list(islice(self._stale, _STEP_RENEWALS)):
+            self._stale.remove(token)
+            if (job := jobs.get(token)) is not None:
+                self._publish(job, [])
+                if (size := size + job.size_bytes) >= STEP_BYTES:
+                    break
+        return bool(self._stale)
+
+    def _publish(self, job: GatedJob, replaces: list[str]) -> None:
+        stamp = Stamp(job.token, job.message.queue, job.place, replaces=replaces)
+        self._step.copies.append((self._backlog.load(job), stamp))
+        self._acknowledge(job)
+        self._backlog.touch(job, self._ticks)
+        if self._backlog.is_crowded and job.token not in self.roster.holders:  # an unread job will take its place
+            self._waitlist.remove(job.token)
+            self._backlog.remove(job)
+
+    def _end(self, token: str) -> None:
+        _remember(self._ended, token, None, _MAX_ENDED)
+        self._waitlist.remove(token)
+        if (job := self._backlog.jobs.get(token)) is not None:
+            self._acknowledge(job)
+            self._backlog.remove(job)
+
+    def _acknowledge(self, job: GatedJob) -> None:
+        if job.receipt is not None:
+            self._step.acknowledged.append(job.receipt)
+            job.receipt = None
+
+
+def _remember(memory: OrderedDict[str, Any], key: str, value: str | None, limit: int) -> None:
+    memory[key] = value
+    if len(memory) > limit:
+        memory.popitem(last=False)

@@ -1,0 +1,139 @@
+"""Stores jobs on a connection that does not belong to the store, and takes none of the store's locks.
+
+The connection may already hold the write lock, so missing tables are created in its transaction too.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from dibs.brokers.sqlite.deadlocks import file_of
+from dibs.brokers.sqlite.errors import Busy, translated
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE, Handover, insert, outcome_of
+from dibs.brokers.sqlite.savepoints import keep_open
+from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
+from dibs.brokers.sqlite.transactions import begin
+from dibs.brokers.tables import schema
+from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
+
+
+def unwrap(given: Any) -> sqlite3.Connection:
+    """Return the `sqlite3` connection behind a SQLAlchemy session or connection, or `given` if it is one itself."""
+    found = given
+    if not hasattr(found, "stream"):  # only the asyncio classes have it
+        if hasattr(found, "get_bind"):
+            found = found.connection()
+        if hasattr(found, "exec_driver_sql"):
+            if not found.in_transaction():
+                found.begin()  # otherwise its commit() does nothing, and the jobs are lost
+            keep_open(found)
+            found = found.connection.dbapi_connection
+    if not isinstance(getattr(found, "in_transaction", None), bool):
+        raise UsageError(
+            "enqueue_in needs a sqlite3 connection, or a synchronous SQLAlchemy session or connection that uses "
+            f"sqlite3. It got {type(found).__module__}.{type(found).__name__}."
+        )
+    connection: sqlite3.Connection = found
+    return connection
+
+
+@contextmanager
+def default_text(connection: sqlite3.Connection) -> Iterator[None]:
+    """Read text as `str` for a while. Unlike the row factory, the text factory cannot be set for one cursor."""
+    factory, connection.text_factory = connection.text_factory, str
+    try:
+        yield
+    finally:
+        connection.text_factory = factory
+
+
+def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, may_share: bool) -> None:
+    """Insert jobs in the connection's transaction. See `SqliteBroker.send_in`."""
+    cursor = connection.cursor()
+    cursor.row_factory = None  # the caller's may make anything of a row
+    with translated(path):
+        _check_file(connection, path)
+        cursor.execute("PRAGMA wal_autocheckpoint = 0")
+        has_begun = join_transaction(connection, cursor)
+        try:
+            if not _lock_tables(cursor):
+                check_owner(cursor, path, may_share=may_share)
+                _create_tables(cursor)
+            check_known(cursor, path)
+            if handover.others:  # plain jobs need none of the additions
+                schema.extend(cursor)
+            cursor.executemany(ADD_QUEUE, [(name,) for name in handover.queues])
+            insert(cursor, handover, path=path)
+            if handover.error is not None:
+                raise handover.error
+        except (DibsError, sqlite3.Error):
+            if has_begun:
+                connection.rollback()
+            raise
+
+
+def store_aside(handover: Handover, path: Path, *, timeout: float, may_share: bool) -> None:
+    """Commit jobs on a new connection, for a thread that was interrupted while it held the store's locks."""
+    try:
+        with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:
+            connection.execute("PRAGMA busy_timeout = 0")
+            begin(connection, time.monotonic() + timeout, timeout, is_hasty=True, patience=0.0)
+            store_in(connection, handover, path, may_share=may_share)
+            connection.execute("COMMIT")
+    except Busy as busy:
+        raise BrokerBusy(busy_text(path, timeout)) from busy
+    except StoreUnusable as error:
+        raise outcome_of(handover, path, error) from error.__cause__
+
+
+def _check_file(connection: sqlite3.Connection, path: Path) -> None:
+    main = file_of(connection)
+    if not main or not path.samefile(main):
+        raise UsageError(
+            f"The connection is to {main or 'a database in memory'}, the app's jobs are in {path}. Use a "
+            "connection to the same file, or enqueue without one."
+        )
+
+
+def _lock_tables(cursor: sqlite3.Cursor) -> bool:
+    """Take the write lock; False: dibs' tables are missing.
+
+    This must come first: SQLite does not let a transaction wait for another writer once it has read.
+    """
+    try:
+        cursor.execute("UPDATE dibs_meta SET version = version WHERE 0")
+    except sqlite3.OperationalError as error:
+        if "no such table" in str(error):
+            return False
+        raise
+    return True
+
+
+def _create_tables(cursor: sqlite3.Cursor) -> None:
+    """Create all tables or none: the caller may catch an error and commit."""
+    cursor.execute("SAVEPOINT dibs_tables")
+    try:
+        schema.create(cursor)
+    except BaseException:
+        with suppress(sqlite3.Error):  # some errors end the transaction
+            cursor.execute("ROLLBACK TO dibs_tables")
+        raise
+    cursor.execute("RELEASE dibs_tables")
+
+
+def join_transaction(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
+    """Begin a transaction where the module would do so by itself; tell whether that was needed."""
+    if connection.in_transaction:
+        return False
+    if connection.isolation_level is None or getattr(connection, "autocommit", False) is True:
+        raise UsageError(
+            "The connection is in autocommit mode and has no open transaction for the jobs to join. Execute "
+            "BEGIN first."
+        )
+    cursor.execute("BEGIN IMMEDIATE")
+    return True

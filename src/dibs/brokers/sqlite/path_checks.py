@@ -1,0 +1,49 @@
+"""Whether a database can be opened at a path, or made there, before SQLite is asked."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from contextlib import suppress
+from pathlib import Path
+
+from dibs.brokers.sqlite.errors import translated
+from dibs.brokers.sqlite.permissions import make_database
+from dibs.errors import StoreUnusable
+from dibs.text.commands import url_setting
+
+#: STRICT tables; RETURNING is from 3.35.
+_OLDEST_SQLITE = (3, 37, 0)
+
+
+def check_reachable(path: Path) -> None:
+    """Raise `OSError` if `path` cannot be examined. From Python 3.14 on, `Path.exists` hides that."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        path.stat()
+
+
+def check_place(path: Path, *, may_create: bool) -> None:
+    """Raise if there can be no database at `path`; make an empty file where there is none and that is allowed.
+
+    Raises:
+        StoreUnusable: says what is wrong with the place.
+    """
+    if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
+        raise StoreUnusable(
+            f"This Python has SQLite {sqlite3.sqlite_version}; dibs needs 3.37 or newer. Use a newer Python build."
+        )
+    check_reachable(path)
+    if path.is_dir():
+        raise StoreUnusable(
+            f"{path} is a directory. Name a file in {url_setting()}, such as sqlite:///{path}/dibs.db."
+        )
+    if not path.parent.is_dir():
+        raise StoreUnusable(f"The directory {path.parent} does not exist. Create it, or correct {url_setting()}.")
+    if path.exists():
+        return
+    if not may_create:
+        raise StoreUnusable(
+            f"There is no database {path}. Start a worker to create it, or set {url_setting()} to an existing file."
+        )
+    with translated(path):
+        make_database(Path(os.path.realpath(path)))

@@ -1,0 +1,222 @@
+"""What happened of late, in the ledger's tables: the statistics by the minute, and runs in the order of their ends.
+
+Written by the batch, as outcomes are recorded; asked on any connection to a file that has the tables. Begins and ends
+no transaction.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from heapq import merge
+from itertools import islice
+from typing import Any, NamedTuple
+
+import msgspec
+
+from dibs.brokers.tables.queries import IN_SCOPE, scope
+from dibs.brokers.tables.schema import insert_into, select_list
+from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
+from dibs.ledger.tally import Sums, Tally
+
+#: In ms: for how long a minute is remembered.
+KEPT = 6 * 3_600_000
+#: Jobs that are over are looked for by how long they are kept; so many lengths of time are thought of at the most.
+_KEEPS = 8
+#: One job may have failed several times of late: so many times as many runs are looked at as failures are wanted.
+_MOST = 4
+
+# Served by the primary key. SQLite 3.40 says 0 to `RETURNING depth IS NULL` of a depth that is.
+_ADD = f"""
+{insert_into("dibs_minutes", ("minute", "queue", *Sums.__struct_fields__))}
+ON CONFLICT (minute, queue) DO UPDATE SET
+    done = done + excluded.done, retried = retried + excluded.retried, dead = dead + excluded.dead,
+    cancelled = cancelled + excluded.cancelled, runs = runs + excluded.runs, ran = ran + excluded.ran,
+    waits = waits + excluded.waits, waited = waited + excluded.waited, longest = max(longest, excluded.longest)
+RETURNING depth
+"""
+# A queue in which nothing has ended in that minute has no row yet.
+_SET_DEPTH = """
+INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest, depth)
+VALUES (:minute, :queue, 0, 0, 0, 0, 0, 0, 0, 0, 0, :depth)
+ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
+"""
+# Served by the primary key, a look into it per queue.
+_UNCOUNTED = """
+SELECT name FROM dibs_queues
+WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
+"""
+_PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
+_MINUTES = f"""
+SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
+FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
+"""  # noqa: S608
+# The lengths of time for which the newest jobs are kept.
+_RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) LIMIT ?"
+# Served by dibs_over: whoever ended in this time and is kept for so long stands between these, others too. The last
+# columns tell who is meant, and back to which end all who are kept for so long were looked at.
+_OVER = f"""
+SELECT id, task, queue, attempt, started, ended, worker, state,
+       ended >= :since AND started IS NOT NULL AND {IN_SCOPE}, ended + keep - :keep
+FROM dibs_jobs WHERE state = :state AND state >= 4 AND ended + keep BETWEEN :since + :keep AND :now + :keep
+ORDER BY ended + keep DESC LIMIT :limit
+"""  # noqa: S608
+# Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
+_DEAD = """
+SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
+WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
+"""
+_QUEUES = f"SELECT name AS queue FROM dibs_queues WHERE {IN_SCOPE}"  # noqa: S608
+# Newest first by the row's number. A job that is forgotten took its runs along.
+_RUNS = f"""
+SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
+FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :limit) AS past JOIN dibs_jobs ON dibs_jobs.id = job
+WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
+"""  # noqa: S608
+# Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
+_DEAD_LAST = """
+SELECT id, task, queue, attempt, ifnull(ended, 0), worker, 'dead', reason, ifnull(death_error, error), private
+FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
+"""
+# Newest first by the row's number. Those whose job is over or was replayed meanwhile are left out.
+_FAILED_LAST = f"""
+SELECT job, task, queue, past.attempt, ifnull(past.ended, 0), past.worker, outcome, NULL, past.error, private
+FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
+WHERE state < 3 AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
+    SELECT 1 FROM dibs_runs AS later
+    WHERE later.job = past.job AND later.outcome = 'dead' AND later.ended >= past.ended)
+"""  # noqa: S608
+_OUTCOMES = {3: "dead", 4: "done", 5: "cancelled"}
+
+
+class Begun(NamedTuple):
+    """A minute of a queue of which nobody has counted yet how many jobs wait."""
+
+    minute: int
+    #: With the namespace.
+    queue: str
+
+
+def add(connection: sqlite3.Connection, tally: Tally) -> list[Begun]:
+    """Add a batch's sums, in a write transaction; return what is still to be counted."""
+    begun = []
+    for minute, queue, sums in tally.rows():
+        ((depth,),) = connection.execute(_ADD, (minute, queue, *msgspec.structs.astuple(sums))).fetchall()
+        if depth is None:
+            begun.append(Begun(minute, queue))
+    return begun
+
+
+def uncounted(connection: sqlite3.Connection, minute: int) -> list[str]:
+    """Return the queues, with their namespaces, of which nobody has counted in this minute how many jobs wait."""
+    return [name for (name,) in connection.execute(_UNCOUNTED, {"minute": minute})]
+
+
+def set_depths(connection: sqlite3.Connection, depths: Mapping[Begun, int]) -> None:
+    """Write how many jobs waited, and forget the minutes that are too old by then."""
+    connection.executemany(_SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
+    forget(connection, max(each.minute for each in depths))
+
+
+def forget(connection: sqlite3.Connection, now: int) -> None:
+    """Forget the minutes that are too old."""
+    connection.execute(_PRUNE, (now - KEPT,))
+
+
+def minutes(
+    connection: sqlite3.Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()
+) -> list[Minute]:
+    """Return what was recorded by minute and queue. See `Ledger.minutes`."""
+    rows = connection.execute(_MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
+    return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
+
+
+def runs(
+    connection: sqlite3.Connection,
+    since: int,
+    *,
+    now: int,
+    limit: int,
+    prefix: str = "",
+    hidden: Collection[str] = (),
+) -> PastRuns:
+    """Return the runs that ended since then, the latest first. See `Ledger.runs`.
+
+    Where jobs are kept for many different lengths of time, some runs may be left out.
+    """
+    wanted = {"since": since, "now": now, "limit": limit, **scope(prefix, hidden)}
+    queues = connection.execute(_QUEUES, wanted).fetchall()
+    read = partial(_to_run, prefix=prefix)
+    dead = [map(read, connection.execute(_DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
+    failed = [*map(read, connection.execute(_RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
+    failed = sorted(failed, key=_latest)[:limit]
+    ended, whole_since = [], since
+    for (keep,) in connection.execute(_RECENT_KEEPS, (_KEEPS,)).fetchall():
+        for state in (4, 5):
+            rows = connection.execute(_OVER, {**wanted, "keep": keep, "state": state}).fetchall()
+            if len(rows) == limit:
+                *_, checked_since = rows[-1]
+                whole_since = max(whole_since, checked_since)
+            ended += [read(run) for *run, is_selected, _ in rows if is_selected]
+    ended.sort(key=_latest)
+    if len(ended) > limit:
+        whole_since = max(whole_since, ended[limit - 1].ended)
+    ended = [run for run in ended[:limit] if run.ended >= whole_since]
+    found = {(run.id, run.attempt, run.started): run for run in failed + ended}
+    return PastRuns(sorted(found.values(), key=_latest), whole_since)
+
+
+def failures(
+    connection: sqlite3.Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()
+) -> list[Failure]:
+    """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
+    wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
+    queues = connection.execute(_QUEUES, wanted).fetchall()
+    read = partial(_to_failure, prefix=prefix)
+    dead = [map(read, connection.execute(_DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
+    again = sorted(map(read, connection.execute(_FAILED_LAST, wanted)), key=_when)
+    found: dict[str, Failure] = {}
+    for failure in merge(*dead, again, key=_when):
+        found.setdefault(failure.id, failure)
+        if len(found) == limit:
+            break
+    return list(found.values())
+
+
+def _when(failure: Failure) -> int:
+    return -failure.at
+
+
+def _to_failure(row: tuple[Any, ...], prefix: str) -> Failure:
+    job_id, task, queue, attempt, at, worker, outcome, reason, error, private = row
+    return Failure(
+        id=job_id,
+        task=task,
+        queue=queue.removeprefix(prefix),
+        attempt=attempt,
+        at=at,
+        worker=worker,
+        outcome=outcome,
+        reason=reason,
+        error=None if private else error,
+        is_private=bool(private),
+    )
+
+
+def _latest(run: PastRun) -> int:
+    return -run.ended
+
+
+def _to_run(row: Sequence[Any], prefix: str) -> PastRun:
+    job_id, task, queue, attempt, started, ended, worker, outcome = row
+    return PastRun(
+        id=job_id,
+        task=task,
+        queue=queue.removeprefix(prefix),
+        attempt=attempt,
+        started=started,
+        ended=ended,
+        worker=worker,
+        outcome=outcome if isinstance(outcome, str) else _OUTCOMES.get(outcome, "done"),
+    )

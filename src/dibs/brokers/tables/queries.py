@@ -1,0 +1,429 @@
+"""Reads jobs from the ledger's tables, in the SQLite broker's file or in the local index of RabbitMQ's ledger.
+
+Begins and ends no transaction. No content of a row makes a read fail, whichever program wrote it.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Collection, Iterator
+from itertools import islice, starmap
+from typing import Any
+
+import msgspec
+
+from dibs.brokers.tables import tags
+from dibs.brokers.tables.schema import select_list
+from dibs.ledger.job_info import (
+    ENDED,
+    Backlog,
+    Ending,
+    JobInfo,
+    JobSelection,
+    Page,
+    Progress,
+    RunInfo,
+    Status,
+    read_cursor,
+)
+from dibs.model.headers import read_tags, user_headers
+from dibs.model.message import now_ms
+
+#: States, by the numbers that they are stored as. One that is delayed until a time that has come is told as ready.
+_STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
+_DELAYED, _DEAD = 1, 3
+#: The last millisecond whose year has four digits.
+LAST_MS = 253_402_300_799_999
+#: Behind all places in the line.
+_END = 2**63 - 1
+#: Behind all names, as SQLite compares them.
+_LAST_CHARACTER = "\U0010ffff"
+#: So many of the states that are asked for are looked at one by one; of more, enough are among the newest of all.
+_FEW = 20_000
+#: So many candidates of a search by tag are checked with one statement.
+_CHECKED_AT_ONCE = 100
+
+#: The body of a job, for a query of dibs_jobs: its own, or the one that stands apart.
+BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
+
+#: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sqlite.gate`.
+PARKED = 32_503_680_000_000
+IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
+#: The time at which a job is really due.
+DUE = f"iif(due BETWEEN {PARKED} AND {2 * PARKED - 1}, nullif(due - {PARKED}, 0), due)"
+
+#: Selects the jobs of a namespace. Its parameters come from `scope`.
+IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))"
+
+#: The headers that may be shown and searched.
+HEADERS = "iif(private, NULL, headers)"
+
+
+class _Summary(msgspec.Struct, gc=False):
+    """The columns of a job that a list shows."""
+
+    seq: int
+    id: str
+    state: int
+    task: str | None
+    queue: str
+    priority: int
+    attempt: int
+    crashes: int
+    enqueued: int | None
+    due: int | None
+    expires: int | None
+    started: int | None
+    ended: int | None
+    worker: str | None
+    reason: str | None
+    error: str | None
+    private: int
+    headers: str | None
+    progress: str | None
+
+
+_SUMMARIES = f"""
+SELECT {select_list(_Summary.__struct_fields__, error="ifnull(death_error, error)", headers=HEADERS, due=DUE)}
+FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
+"""  # noqa: S608 -- of constants
+# Served by the primary key.
+_BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
+# Served by the index of the ids.
+_BY_ID = _SUMMARIES + "WHERE id = ? AND +queue BETWEEN ? AND ?"
+_BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND +queue BETWEEN ? AND ?"  # noqa: S608
+_DETAILS = f"SELECT note, result, {BODY}, {HEADERS}, log FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id = ?"  # noqa: S608
+_PLACES_OF_IDS = """
+SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
+"""
+# Served by dibs_runs_of, and by the primary keys.
+_RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs WHERE job = ? ORDER BY rowid"
+_CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
+_FITS = f"""
+(:statuses IS NULL OR (1 << iif(state = 1 AND ifnull({DUE}, 0) <= :now, 0, state)) & :statuses)
+AND {IN_SCOPE}
+AND (:task IS NULL OR task = :task)
+AND (:reason IS NULL OR reason = :reason)
+AND (:since IS NULL OR max(ifnull(enqueued, 0), ifnull(started, 0), ifnull(ended, 0)) >= :since)
+"""
+# In the order of the primary key. Besides those that fit it yields about one in a thousand, so that its reader comes
+# to look at the clock: a prime, as the places that are left may follow a pattern.
+_FITTING = f"""
+SELECT seq, iif({_FITS}, seq, NULL) AS found
+FROM dibs_jobs WHERE seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
+"""  # noqa: S608 -- of constants
+# The same of one task alone, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
+_FITTING_OF_TASK = f"""
+SELECT seq, iif({_FITS}, seq, NULL) AS found
+FROM dibs_jobs
+WHERE task = :task AND seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
+"""  # noqa: S608
+# Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
+# so that the next page may be searched by another of its tags.
+_FITTING_TAGGED = f"""
+SELECT (SELECT min(number) FROM dibs_tags WHERE job = tag.job), seq, iif({_FITS}, {HEADERS}, NULL)
+FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
+WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
+"""  # noqa: S608
+# Each is served by its state's own index alone. The plus signs keep SQLite from taking the primary key instead.
+_PLACES = (
+    "SELECT seq FROM dibs_jobs WHERE state = 0 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
+    "SELECT seq FROM dibs_jobs WHERE state = 1 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
+    "SELECT seq FROM dibs_jobs WHERE state = 2 AND +seq < :before LIMIT :few",
+    "SELECT seq FROM dibs_jobs WHERE state = 3 AND queue BETWEEN :low AND :high AND +seq < :before LIMIT :few",
+    "SELECT seq FROM dibs_jobs WHERE state = 4 AND state >= 4 AND +seq < :before LIMIT :few",
+    "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
+)
+_QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
+# Reads the whole table.
+_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL AND +{IN_SCOPE}"  # noqa: S608 -- of constants
+_HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
+# Each is served by its state's own index.
+_BACKLOG = (
+    "SELECT task FROM dibs_jobs WHERE state = 0 AND queue = ?",
+    "SELECT task FROM dibs_jobs WHERE state = 1 AND queue = ?",
+)
+#: So many of them are counted between two looks at the clock.
+_BATCH = 10_000
+# Served by the index of the ids.
+_ENDINGS = """
+SELECT id, state, private, result, note, reason, ifnull(death_error, error) FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND +queue BETWEEN ? AND ?
+"""
+_PROGRESS = msgspec.json.Decoder(Progress)
+_LOG = msgspec.json.Decoder(list[str])
+
+
+def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
+    """Return the parameters of `IN_SCOPE`.
+
+    Args:
+        prefix: the namespace with its dot, or "".
+        hidden: the stored names of other apps' queues that begin with the prefix.
+    """
+    return {"low": prefix, "high": prefix + _LAST_CHARACTER, "hidden": json.dumps(list(hidden))}
+
+
+def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
+    """Return all that is known of a job; None: nobody knows it.
+
+    Args:
+        connection: to a file that has the tables.
+        id: the job's.
+        prefix: the namespace with its dot, or "".
+    """
+    row = connection.execute(_BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
+    return None if row is None else _with_details(connection, _to_info(_Summary(*row), now=now_ms(), prefix=prefix))
+
+
+def find(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = "") -> list[JobInfo]:
+    """Return the known jobs among these. See `Ledger.find`."""
+    now = now_ms()
+    rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
+    found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
+    return [_with_details(connection, info) if info.status in ENDED else info for info in found]
+
+
+def jobs(
+    connection: sqlite3.Connection,
+    selection: JobSelection,
+    *,
+    prefix: str = "",
+    hidden: Collection[str] = (),
+    limit: int,
+    after: str | None = None,
+    now: int | None = None,
+    budget: float = 0.07,
+    has_tasks: bool = False,
+) -> Page:
+    """Return a page of the jobs that are meant, newest first: those that were put into the line last.
+
+    Where few jobs are in the states that are asked for, those alone are looked at; else all of them, or all of the
+    task or tag, from the newest on, until the page is full or the budget spent.
+
+    Args:
+        connection: to a file that has the tables.
+        selection: which ones.
+        prefix, hidden: see `scope`.
+        limit: how many at the most.
+        after: `next` of the page before.
+        now: in ms since 1970; None: the time it is.
+        budget: seconds that looking may take.
+        has_tasks: the file has an index of the tasks, named dibs_index_tasks.
+    """
+    deadline = time.monotonic() + budget
+    now = now_ms() if now is None else now
+    wanted = {
+        "statuses": None if selection.statuses is None else sum(1 << _STATUSES.index(s) for s in selection.statuses),
+        **scope(prefix, hidden),
+        "task": selection.task,
+        "reason": selection.reason,
+        "since": selection.since,
+        "now": now,
+        "before": _END if after is None else read_cursor(after),
+        "first": -_END,
+    }
+    if selection.queue is not None:
+        wanted["low"] = wanted["high"] = prefix + selection.queue
+        if connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
+            return Page([], None)  # else a slip in its name would cost a look at all jobs
+    found: list[int] = []
+    position, is_cut = 0, False
+    for position, seq in _candidates(connection, wanted, selection, has_tasks=has_tasks):  # noqa: B007 -- the cursor
+        if seq is not None:
+            found.append(seq)
+            if len(found) == limit:
+                break
+        elif time.monotonic() > deadline:
+            is_cut = True
+            break
+    rows = {row.seq: row for row in starmap(_Summary, connection.execute(_BY_SEQ, (json.dumps(found),)))}
+    infos = [_to_info(rows[seq], now=now, prefix=prefix) for seq in found if seq in rows]
+    return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
+
+
+def queues(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+    """Return the names of the queues that there were. See `scope` for the arguments."""
+    rows = connection.execute(_QUEUES, (prefix, prefix + _LAST_CHARACTER)).fetchall()
+    return frozenset(name.removeprefix(prefix) for (name,) in rows if name not in hidden)
+
+
+def tasks(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+    """Return the names of the tasks that have recorded jobs. See `scope` for the arguments."""
+    return frozenset(task for (task,) in connection.execute(_TASKS, scope(prefix, hidden)))
+
+
+def backlog(
+    connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = (), budget: float = 3.0
+) -> Backlog:
+    """Return how many jobs are ready or delayed, by queue and task.
+
+    Args:
+        connection: to a file that has the tables.
+        prefix, hidden: see `scope`.
+        budget: seconds that counting may take.
+    """
+    deadline = time.monotonic() + budget
+    found: dict[tuple[str, str | None], int] = {}
+    is_cut = False
+    for queue in sorted(queues(connection, prefix=prefix, hidden=hidden)):
+        counted: Counter[tuple[str | None]] = Counter()
+        for statement in _BACKLOG:
+            rows = connection.execute(statement, (prefix + queue,))
+            while not is_cut and (batch := rows.fetchmany(_BATCH)):
+                counted.update(batch)
+                is_cut = time.monotonic() > deadline
+        found |= {(queue, task): count for (task,), count in counted.items()}
+    return Backlog(found, is_cut)
+
+
+def endings(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
+    """Return how those of these jobs ended that are over. `prefix`: the namespace with its dot, or ""."""
+    bounds = prefix, prefix + _LAST_CHARACTER
+    rows = connection.execute(_ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
+    return {job_id: _to_ending(values) for job_id, *values in rows}
+
+
+def _candidates(
+    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, *, has_tasks: bool
+) -> Iterator[tuple[int, int | None]]:
+    """Yield positions for the cursor, downwards, each with the `seq` of its job if that is selected."""
+    if selection.tags:
+        yield from _tagged(connection, wanted, selection)
+        return
+    few = _places(connection, wanted, selection, _FEW)
+    if few is None:
+        is_of_task = has_tasks and selection.task is not None
+        yield from connection.execute(_FITTING_OF_TASK if is_of_task else _FITTING, wanted)
+        return
+    for count, seq in enumerate(few):
+        row = connection.execute(_FITTING, {**wanted, "before": seq + 1, "first": seq}).fetchone()
+        if row is not None or count % 256 == 0:
+            yield row or (seq, None)
+
+
+def _tagged(
+    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection
+) -> Iterator[tuple[int, int | None]]:
+    """Yield candidates from the smallest set: the jobs with one of the tags, or those in the selected states."""
+    has_choice = len(selection.tags) > 1 or selection.statuses is not None
+    counts = {tag: tags.count(connection, tag, _FEW) if has_choice else 0 for tag in selection.tags}
+    rarest = min(counts, key=counts.__getitem__)
+    few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
+    numbers = tags.search(connection, rarest, wanted["before"], few)
+    while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
+        for position, seq, headers in connection.execute(_FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}):
+            yield position, seq if headers and tags.match(selection.tags, headers) else None
+
+
+def _places(
+    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, most: int
+) -> list[int] | None:
+    """Return each `seq` of the selected ids or states, downwards. None if the states have more than `most` jobs."""
+    if selection.ids is not None:
+        named = json.dumps(list(selection.ids))
+        return [seq for (seq,) in connection.execute(_PLACES_OF_IDS, (named, wanted["before"]))]
+    if selection.statuses is None:
+        return None
+    states = {_STATUSES.index(status) for status in selection.statuses}
+    if 0 in states:
+        states.add(_DELAYED)  # their time may have come
+    places: list[int] = []
+    for state in states:
+        room = {**wanted, "few": most + 1 - len(places)}
+        places += [seq for (seq,) in connection.execute(_PLACES[state], room)]
+        if len(places) > most:
+            return None
+    return sorted(places, reverse=True)
+
+
+def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
+    is_due = row.state == _DELAYED and (row.due is None or row.due <= now)
+    return JobInfo(
+        id=row.id,
+        task=row.task,
+        queue=row.queue.removeprefix(prefix),
+        status="ready" if is_due else _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled",
+        priority=row.priority,
+        attempt=max(1, row.attempt),
+        crashes=max(0, row.crashes),
+        enqueued=read_time(row.enqueued),
+        due=read_time(row.due),
+        expires=read_time(row.expires),
+        started=read_time(row.started),
+        ended=read_time(row.ended),
+        worker=row.worker,
+        reason=row.reason,
+        error=None if row.private else row.error,
+        progress=_decode(_PROGRESS, row.progress),
+        is_private=bool(row.private),
+        tags=read_tags(tags.read_headers(row.headers)),
+    )
+
+
+def _with_details(connection: sqlite3.Connection, info: JobInfo) -> JobInfo:
+    """Add the fields that a list leaves out."""
+    details = connection.execute(_DETAILS, (info.id,)).fetchone()
+    if details is None:  # RabbitMQ's index is read without a transaction
+        return info
+    note, result, body, headers, log = details
+    runs = [_to_run(row, is_private=info.is_private) for row in connection.execute(_RUNS, (info.id,))]
+    if info.status in ENDED and info.started is not None:
+        runs.append(
+            RunInfo(
+                attempt=info.attempt,
+                started=info.started,
+                ended=info.ended,
+                worker=info.worker,
+                outcome=info.status,
+                error=info.error if info.status == "dead" else None,
+            )
+        )
+    runs.sort(key=lambda run: run.started or 0)  # RabbitMQ's index stores them in any order
+    asked = connection.execute(_CANCEL_ASKED, (info.id,)).fetchone() if info.status == "running" else None
+    return msgspec.structs.replace(
+        info,
+        body=None if info.is_private or (note is not None and not body) else body,
+        headers={} if info.task is None else user_headers(tags.read_headers(headers)),
+        result=None if info.is_private else result,
+        note=note,
+        cancel_asked=asked and read_time(asked[0]),
+        runs=runs,
+        log=_decode(_LOG, log) or [],
+    )
+
+
+def _to_run(values: tuple[Any, ...], *, is_private: bool) -> RunInfo:
+    attempt, started, ended, worker, outcome, error = values
+    return RunInfo(
+        attempt=attempt,
+        started=read_time(started),
+        ended=read_time(ended),
+        worker=worker,
+        outcome=outcome,
+        error=None if is_private else error,
+    )
+
+
+def _to_ending(values: list[Any]) -> Ending:
+    state, private, result, note, reason, error = values
+    if state == _DEAD:
+        return Ending(status="dead", reason=reason, error=None if private else error)
+    if state == _STATUSES.index("done"):
+        return Ending(status="done", result=None if private else result, note=note)
+    return Ending(status="cancelled")
+
+
+def _decode(decoder: msgspec.json.Decoder[Any], text: str | None) -> Any:
+    try:
+        return None if text is None else decoder.decode(text)
+    except msgspec.DecodeError:
+        return None
+
+
+def read_time(ms: int | None) -> int | None:
+    """Return a time as it is stored, moved to the nearest one that a calendar has."""
+    return ms if ms is None or 0 <= ms <= LAST_MS else max(0, min(ms, LAST_MS))

@@ -1,0 +1,139 @@
+"""Creates the tables, and builds the column lists of statements. Begins and ends no transaction.
+
+`schema.sql` is frozen, because running processes stop when the version of their file changes. A feature adds its
+tables, indexes and nullable columns to `ADDITIONS`. Older versions ignore them: they delete a job without its rows in
+an added table, and their retry of a job resets its added columns to NULL.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+
+SCHEMA_VERSION = 3
+
+#: The statement that creates each table, index or `table.column`. Missing ones are run, in order, on opening a file.
+ADDITIONS = {
+    "dibs_tags": """
+        CREATE TABLE dibs_tags (
+            number INTEGER PRIMARY KEY,  -- the order of enqueueing; the rows of one job are adjacent
+            job    TEXT NOT NULL,
+            name   TEXT NOT NULL,
+            text   BLOB NOT NULL         -- UTF-8, so that a prefix is a range of bytes
+        ) STRICT""",
+    "dibs_tags_of": "CREATE INDEX dibs_tags_of ON dibs_tags (job)",
+    "dibs_tags_by_text": "CREATE INDEX dibs_tags_by_text ON dibs_tags (name, text)",
+    "dibs_waiting": """
+        CREATE TABLE dibs_waiting (          -- an index of the unique and limited jobs that wait
+            place      INTEGER NOT NULL,     -- the job's seq
+            of_queue   TEXT NOT NULL,        -- its queue, or that of a call that was merged into it
+            rank       INTEGER NOT NULL,     -- its priority
+            unique_key TEXT,
+            not_before INTEGER NOT NULL,
+            deadline   INTEGER,              -- when it expires
+            line       TEXT,                 -- NULL: not due; '': due; else the key that was full at the last claim
+            PRIMARY KEY (place, of_queue)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_waiting_line": "CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank DESC)",
+    "dibs_waiting_due": "CREATE INDEX dibs_waiting_due ON dibs_waiting (of_queue, not_before) WHERE line IS NULL",
+    "dibs_waiting_deadline": """
+        CREATE INDEX dibs_waiting_deadline ON dibs_waiting (of_queue, deadline) WHERE deadline NOTNULL""",
+    "dibs_waiting_unique": "CREATE INDEX dibs_waiting_unique ON dibs_waiting (unique_key) WHERE unique_key NOTNULL",
+    "dibs_merges": "CREATE TABLE dibs_merges (call TEXT PRIMARY KEY, job TEXT NOT NULL) STRICT, WITHOUT ROWID",
+    "dibs_merges_into": "CREATE INDEX dibs_merges_into ON dibs_merges (job)",
+    "dibs_limits": """
+        CREATE TABLE dibs_limits (
+            namespace TEXT NOT NULL,
+            worker    INTEGER NOT NULL,  -- that declared it; the largest integer if it was set by hand
+            name      TEXT NOT NULL,
+            running   INTEGER NOT NULL,
+            PRIMARY KEY (namespace, worker, name)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_owners": """
+        CREATE TABLE dibs_owners (           -- the apps that declared a queue whose name does not show its namespace
+            queue     TEXT NOT NULL,         -- with the namespace
+            namespace TEXT NOT NULL,
+            PRIMARY KEY (queue, namespace)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_schedules": """
+        CREATE TABLE dibs_schedules (
+            namespace TEXT NOT NULL,
+            name      TEXT NOT NULL,
+            declared  INTEGER NOT NULL,
+            wake      INTEGER,        -- a worker must plan it from this time on; NULL if it is paused or asleep
+            rewind    INTEGER,        -- and before this time, which means that the clock was set back
+            record    TEXT NOT NULL,  -- JSON
+            PRIMARY KEY (namespace, name)
+        ) STRICT""",
+    "dibs_schedules_wake": "CREATE INDEX dibs_schedules_wake ON dibs_schedules (namespace, wake)",
+    "dibs_schedules_rewind": "CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind)",
+    "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
+    "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
+}
+
+#: The connection of `enqueue_in` is used through a cursor, which ignores the caller's row factory.
+Database = sqlite3.Connection | sqlite3.Cursor
+
+_MISSING = """
+SELECT wanted.key FROM json_each(?) AS wanted
+WHERE value NOT IN (SELECT name FROM sqlite_schema) AND NOT EXISTS (
+    SELECT 1 FROM pragma_table_info(substr(value, 1, instr(value, '.') - 1))
+    WHERE name = substr(value, instr(value, '.') + 1))
+ORDER BY wanted.key
+"""
+
+
+def create(connection: Database) -> None:
+    """Create all tables in a file that has none of them."""
+    for statement in statements():
+        connection.execute(statement)
+    write_version(connection)
+    extend(connection)
+
+
+def statements() -> Iterator[str]:
+    """Yield the statements of `schema.sql`."""
+    from importlib import resources  # noqa: PLC0415 -- slow to import, and files are rarely created
+
+    statement = ""
+    text = resources.files("dibs.brokers.tables").joinpath("schema.sql").read_text("utf-8")
+    for line in text.splitlines(keepends=True):
+        statement += line
+        if sqlite3.complete_statement(statement):
+            yield statement
+            statement = ""
+
+
+def read_version(connection: Database) -> int | None:
+    """Return the schema version of the file."""
+    row = connection.execute("SELECT version FROM dibs_meta").fetchone()
+    return row[0] if row else None
+
+
+def write_version(connection: Database) -> None:
+    """Store the current schema version. This writes a page even if the version is unchanged."""
+    connection.execute("DELETE FROM dibs_meta")
+    connection.execute("INSERT INTO dibs_meta (version) VALUES (?)", (SCHEMA_VERSION,))
+
+
+def missing(connection: Database) -> list[str]:
+    """Return the statements of the additions that the file lacks."""
+    names = list(ADDITIONS)
+    return [ADDITIONS[names[index]] for (index,) in connection.execute(_MISSING, (json.dumps(names),))]
+
+
+def extend(connection: Database) -> None:
+    """Create the additions that the file lacks."""
+    for statement in missing(connection):
+        connection.execute(statement)
+
+
+def select_list(names: Iterable[str], **expressions: str) -> str:
+    """Return the result columns for the fields of a row class. A field is a column unless it has an expression."""
+    return ", ".join(expressions.get(name, name) for name in names)
+
+
+def insert_into(table: str, columns: Sequence[str]) -> str:
+    """Return an INSERT with one parameter per column."""
+    return f"INSERT INTO {table} ({', '.join(columns)}) VALUES ({', '.join('?' for _ in columns)})"  # noqa: S608

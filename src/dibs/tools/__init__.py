@@ -1,0 +1,1 @@
+"""The operator's tools behind `dibs top`, `doctor`, `move`, `demo` and `chaos`."""

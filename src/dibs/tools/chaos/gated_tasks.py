@@ -1,0 +1,59 @@
+"""Adds the unique and limited tasks of `dibs chaos --limits` to both apps. Other runs' workers do not load them."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from dibs.limit import Limit
+from dibs.task import AnyTask
+from dibs.tools.chaos.plan import LIMIT, Order
+from dibs.tools.chaos.tasks import ASYNC, PEN, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, work
+
+_PER_KEY = Limit("chaos", running=LIMIT).by("key")
+
+
+def _limited(key: int, order: Order) -> None:
+    del key
+    task, args = call_of(order)
+    task(*args)
+
+
+def _unique(key: int, unique_key: int, seconds: float) -> None:
+    del key
+    work(seconds)
+    PEN.write("free", f"unique key {unique_key}")
+
+
+for _app in (plain_app, app):
+    _app.task(name="limited", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(_limited)
+    _app.task(name="unique", queue=PLAIN, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
+
+
+@app.task(queue=ASYNC, backoff=SOON, limit=_PER_KEY)
+async def alimited(key: int, seconds: float) -> None:
+    """Run `awork` within the limit."""
+    del key
+    await awork(seconds)
+
+
+@app.task(queue=ASYNC, limit=_PER_KEY)
+async def fill(key: int, place: int) -> None:
+    """Wait until as many jobs of this key have started as its limit allows."""
+    marks = [PEN.directory.parent / f"fill-{key}-{each}" for each in range(LIMIT)]
+    marks[place].touch()
+    while not all(mark.exists() for mark in marks):
+        await asyncio.sleep(PULSE)
+    PEN.write("free", f"key {key}")
+
+
+def gated_call_of(order: Order) -> tuple[AnyTask, tuple[Any, ...]]:
+    """Return the task and the arguments for an order, with its limit and its unique key if it has any."""
+    if order.key is None:
+        return call_of(order)
+    if order.unique_key is not None:
+        return app.get_task("unique"), (order.key, order.unique_key, order.seconds)
+    if order.kind == "async":
+        return alimited, (order.key, order.seconds)
+    limited = app.get_task("limited")
+    return limited.using(retries=1) if order.kind == "hopeless" else limited, (order.key, order)

@@ -1,0 +1,130 @@
+"""Checks limits and unique jobs. The keys come from the plan and the times from the tasks, never from the broker."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from dibs.tools.chaos.account import Account, RecordedRun
+from dibs.tools.chaos.fault_injector import Strike
+from dibs.tools.chaos.plan import LIMIT, Order, order_id
+from dibs.tools.chaos.redelivery import SETTLING
+from dibs.tools.chaos.server import Outage
+
+#: Seconds after a SIGKILL in which an executor's records are ignored. Linux closes a supervisor's files, which frees
+#: its keys, just before it kills the executors.
+_DYING = 1.0
+
+
+class Overlap(msgspec.Struct, frozen=True):
+    """More jobs of one key ran than it allows. The last job is the one that started."""
+
+    key: str
+    jobs: list[str]
+
+
+class LimitReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of the check."""
+
+    #: Stored jobs with a limit, their keys, and the keys that reached the limit.
+    jobs: int
+    keys: int
+    full_keys: int
+    #: Confirmed calls of the unique task, their keys, and the jobs that ran for them.
+    unique_calls: int
+    unique_keys: int
+    unique_jobs: int
+    overlaps: list[Overlap]
+    #: Further overlaps, with a job whose worker had lost its connection. The guarantees allow them.
+    allowed_overlaps: int
+    #: The ids of the unique calls after which no run started and ended.
+    missed_calls: list[str]
+    blocked_keys: list[str]
+
+
+class _Span(NamedTuple):
+    """A time in which a job certainly ran."""
+
+    start: float
+    end: float
+    job: str
+    is_disconnected: bool
+
+
+class LimitCheck:
+    """The recorded runs of each key."""
+
+    def __init__(
+        self, account: Account, orders: Mapping[str, Order], strikes: Sequence[Strike], outages: Sequence[Outage]
+    ) -> None:
+        self._account = account
+        self._orders = orders
+        self._strikes = strikes
+        self._outages = outages
+        self._limited: defaultdict[int | None, list[RecordedRun]] = defaultdict(list)
+        self._unique: defaultdict[int | None, list[RecordedRun]] = defaultdict(list)
+        for job, runs in account.runs.items():
+            order = self._order(job)
+            if order.key is not None:
+                self._limited[order.key] += runs
+            if order.unique_key is not None:
+                self._unique[order.unique_key] += runs
+
+    def report(self, *, crashed: Collection[str], blocked: Sequence[str], is_whole: bool) -> LimitReport:
+        """Return the result. `crashed` has the jobs that are rightly dead, and `blocked` the probes' result."""
+        account = self._account
+        limited = [(f"key {key}", LIMIT, list(self._starts(runs))) for key, runs in self._limited.items()]
+        unique = [(f"unique key {key}", 1, list(self._starts(runs))) for key, runs in self._unique.items()]
+        overlaps, allowed = [], 0
+        for name, most, starts in limited + unique:
+            for spans in starts:
+                if sum(not span.is_disconnected for span in spans) > most:
+                    overlaps.append(Overlap(name, [span.job for span in spans]))
+                elif len(spans) > most:
+                    allowed += 1
+        return LimitReport(
+            jobs=sum(self._order(job).key is not None for job in account.told),
+            keys=len(limited),
+            full_keys=sum(any(len(spans) >= LIMIT for spans in starts) for _, _, starts in limited),
+            unique_calls=len(account.called),
+            unique_keys=len({self._order(job).unique_key for job in account.called}),
+            unique_jobs=len({run.job for runs in self._unique.values() for run in runs}),
+            overlaps=overlaps,
+            allowed_overlaps=allowed,
+            missed_calls=self.open_calls(crashed) if is_whole else [],
+            blocked_keys=list(blocked) if is_whole else [],
+        )
+
+    def open_calls(self, dead: Collection[str]) -> list[str]:
+        """Return the unique calls after which no run started that was completed, or whose job is in `dead`."""
+        latest = {
+            key: max((run.start for run in runs if run.is_full or run.job in dead), default=-math.inf)
+            for key, runs in self._unique.items()
+        }
+        called = self._account.called
+        return [job for job, at in called.items() if latest.get(self._order(job).unique_key, -math.inf) < at]
+
+    def _order(self, job: str) -> Order:
+        return self._orders[order_id(job)]
+
+    def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[_Span]]:
+        """Yield the runs that were in progress at each start."""
+        running: list[_Span] = []
+        for span in sorted(map(self._span, runs)):
+            if span.start <= span.end:
+                running = [*(other for other in running if other.end > span.start), span]
+                yield running
+
+    def _span(self, run: RecordedRun) -> _Span:
+        last = run.end or run.pulse or run.start
+        kills = (each.at for each in self._strikes if run.pid in each.pids and each.at < last < each.at + _DYING)
+        end = min(kills, default=last)
+        is_disconnected = any(
+            outage.at <= end and run.start <= max(outage.until or math.inf, outage.at + SETTLING)
+            for outage in self._outages
+        )
+        return _Span(run.start, end, run.job, is_disconnected)

@@ -1,0 +1,35 @@
+"""Skips faults of `dibs chaos --limits` that would outpace restarts and takeovers.
+
+Otherwise a slow machine runs nearly all limited jobs after the last fault, which proves little.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.plan import Order, order_id
+
+#: The workers that must be up, so that several still compete for the keys after a kill.
+_WORKERS = 3
+#: So many faults need so many completed limited jobs. With two in a row, some kills hit a takeover.
+_FAULTS, _JOBS = 2, 10
+
+
+class Pace:
+    """Decides for each fault whether it is made."""
+
+    def __init__(self, account: Account, orders: Mapping[str, Order]) -> None:
+        self._account = account
+        self._orders = orders
+        #: The number of completed limited jobs at each of the last faults.
+        self._done: deque[int] = deque(maxlen=_FAULTS)
+
+    def admit(self, ready_workers: int) -> bool:
+        """Tell whether a fault may be made now, and count it if so."""
+        done = sum(self._orders[order_id(job)].key is not None for job in self._account.done)
+        if self._done and (ready_workers < _WORKERS or (len(self._done) == _FAULTS and done < self._done[0] + _JOBS)):
+            return False
+        self._done.append(done)
+        return True

@@ -1,0 +1,48 @@
+"""The last jobs of `dibs chaos --limits`, which end only if every key is completely free.
+
+An empty queue does not show that: a key that has lost one of its two places still runs all its jobs.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from dibs.errors import BrokerError
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.gated_tasks import fill, gated_call_of
+from dibs.tools.chaos.plan import LIMIT, Order
+from dibs.tools.chaos.tasks import app
+
+
+class Probes:
+    """One job for each unique key of these orders, and enough jobs to fill each key of the limit."""
+
+    def __init__(self, account: Account, orders: Collection[Order]) -> None:
+        self._account = account
+        self._keys = {f"key {order.key}": order.key for order in orders if order.key is not None}
+        self._unique = {f"unique key {order.unique_key}": order for order in orders if order.unique_key is not None}
+        #: When they were first due to be enqueued.
+        self._since: float | None = None
+        self._is_enqueued = False
+
+    @property
+    def blocked(self) -> list[str]:
+        """The names of the keys whose probes have not ended."""
+        if (since := self._since) is None:
+            return []
+        return [name for name in (*self._keys, *self._unique) if self._account.free.get(name, 0.0) < since]
+
+    def run(self) -> bool:
+        """Enqueue the probes if that has not been done, and tell whether all have ended."""
+        self._since = self._since or time.monotonic()
+        if not self._is_enqueued:
+            calls = [fill.prepare(key, place) for key in self._keys.values() for place in range(LIMIT)]
+            unique = (gated_call_of(replace(order, seconds=0.0)) for order in self._unique.values())
+            with suppress(BrokerError):  # it has not restarted yet
+                app.enqueue_many(calls + [task.prepare(*args) for task, args in unique])
+                self._is_enqueued = True
+        return not self.blocked

@@ -1,0 +1,237 @@
+"""The processes: workers of every form and producers, each started anew when it is gone."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.plan import PRODUCERS
+from dibs.tools.chaos.producer import Brief
+from dibs.tools.harness.event_log import environment
+from dibs.tools.harness.process import Process
+
+#: Each worker's app, executors and slots: one job at a time, on threads, and on an event loop.
+WORKERS = {
+    1: ("plain_app", 2, 1),
+    2: ("plain_app", 1, 4),
+    3: ("app", 2, 4),
+    4: ("app", 1, 4),
+}
+#: Seconds that a worker's running jobs get when it is told to stop: less than the longest job takes.
+_GRACE = 2.0
+#: Seconds that workers get to end in order: their grace, and some for a busy machine.
+_END_PATIENCE = 20.0
+#: What a worker's log says once it works.
+_READY = "worker ready"
+#: What it says when the worker becomes the gate's owner on RabbitMQ.
+_ELECTED = "coordinates unique and limited jobs"
+#: Seconds before a process that ended by itself is started again.
+_PAUSE = 0.5
+
+
+class Post(NamedTuple):
+    """Whose place it is."""
+
+    kind: str
+    number: int
+
+
+class Surprise(msgspec.Struct, frozen=True):
+    """The end of a process that nobody had asked for, or not in this way."""
+
+    who: str
+    at: float
+    code: int
+    #: Its last words.
+    said: str
+
+
+class Crew:
+    """Keeps every post filled. Whoever makes one calls `kill_all` at the end."""
+
+    def __init__(self, directory: Path, evidence: Path, url: str, *, has_limits: bool = False) -> None:
+        self._module = "dibs.tools.chaos.gated_tasks" if has_limits else "dibs.tools.chaos.tasks"
+        self._directory = directory
+        self._evidence = evidence
+        self._url = url
+        self._brief: Brief | None = None
+        self._started = 0
+        self._living: dict[Post, Process] = {}
+        #: When a post that is empty is to be filled.
+        self._due: dict[Post, float] = {}
+        #: Those that were told to end.
+        self._told: set[Post] = set()
+        #: Frozen ones, and until when.
+        self._frozen: dict[Post, float] = {}
+        self.surprises: list[Surprise] = []
+
+    def kill_all(self) -> None:
+        """Kill what is left, and start nothing any more."""
+        self._due.clear()
+        for process in self._living.values():
+            process.kill()
+        self._living.clear()
+
+    def start_workers(self) -> None:
+        """Fill the workers' posts."""
+        for number in WORKERS:
+            self._start(Post("worker", number))
+
+    def start_producers(self, brief: Brief) -> None:
+        """Fill the producers' posts."""
+        self._brief = brief
+        for number in range(1, PRODUCERS + 1):
+            self._start(Post("producer", number))
+
+    @property
+    def workers(self) -> list[Post]:
+        """Workers that live."""
+        return sorted(post for post in self._living if post.kind == "worker")
+
+    @property
+    def producers(self) -> list[Post]:
+        """Producers that live."""
+        return sorted(post for post in self._living if post.kind == "producer")
+
+    @property
+    def is_producing(self) -> bool:
+        """Whether a producer has not come to the end of its plan."""
+        return any(post.kind == "producer" for post in (*self._living, *self._due))
+
+    def find_owner(self) -> Post | None:
+        """Return the living worker that was elected last, if any. Log lines begin with their time."""
+        lines = ((line, post) for post in self.workers for line in self._living[post].said().splitlines())
+        elections = [(line, post) for line, post in lines if _ELECTED in line]
+        return max(elections)[1] if elections else None
+
+    def is_busy(self, account: Account) -> bool:
+        """Tell whether an executor is in the middle of a job."""
+        return bool(account.busy([pid for worker in self.workers for pid in self.executors(worker)]))
+
+    def count_ready(self, account: Account) -> int:
+        """Return the number of workers with an executor that has started."""
+        return sum(not account.came_up.isdisjoint(self.executors(worker)) for worker in self.workers)
+
+    def is_frozen(self, post: Post) -> bool:
+        """Tell whether a process stands still."""
+        return post in self._frozen
+
+    def executors(self, worker: Post) -> list[int]:
+        """Return the process ids of a worker's executors."""
+        pid = self._living[worker].pid
+        try:
+            return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+        except (FileNotFoundError, ProcessLookupError):
+            return []
+
+    # What is done to them
+
+    def kill(self, post: Post, *, pause: float) -> None:
+        """Kill a process (SIGKILL); its post is filled again after so many seconds."""
+        self._living.pop(post).kill()
+        self._due[post] = time.monotonic() + pause
+        self._frozen.pop(post, None)
+        self._told.discard(post)
+
+    def kill_executors(self, worker: Post, pids: list[int]) -> None:
+        """Kill executors (SIGKILL) that were this worker's a moment ago, and no stranger who has their number now."""
+        parent = self._living[worker].pid
+        for pid in pids:
+            try:
+                handle = os.pidfd_open(pid)
+            except ProcessLookupError:
+                continue
+            try:
+                if _parent_of(pid) == parent:
+                    signal.pidfd_send_signal(handle, signal.SIGKILL)
+            except ProcessLookupError:
+                continue
+            finally:
+                os.close(handle)
+
+    def stop(self, post: Post) -> None:
+        """Tell a process to end in order (SIGTERM)."""
+        self._told.add(post)
+        self._living[post].signal(signal.SIGTERM)
+
+    def freeze(self, post: Post, *, until: float) -> None:
+        """Stop a process in its tracks (SIGSTOP); `tend` lets it go on at that time."""
+        self._living[post].signal(signal.SIGSTOP)
+        self._frozen[post] = until
+
+    def tend(self) -> None:
+        """Let go on what was frozen long enough, see who has ended, and fill the posts that are due."""
+        now = time.monotonic()
+        for post in [post for post, until in self._frozen.items() if until <= now]:
+            del self._frozen[post]
+            self._living[post].signal(signal.SIGCONT)
+        for post, process in list(self._living.items()):
+            if (code := process.code) is not None:
+                del self._living[post]
+                self._on_end(post, process, code, now)
+        for post in [post for post, due in self._due.items() if due <= now]:
+            del self._due[post]
+            self._start(post)
+
+    def _on_end(self, post: Post, process: Process, code: int, now: float) -> None:
+        is_told = post in self._told
+        self._told.discard(post)
+        self._frozen.pop(post, None)
+        if post.kind == "producer" and code == 0:
+            return  # it has handed over its part
+        self._due[post] = now + (0.0 if is_told else _PAUSE)
+        if not (is_told and _is_in_order(process, code)):
+            self.surprises.append(Surprise(f"{post.kind} {post.number}", now, code, process.said()[-500:].strip()))
+
+    def end(self) -> None:
+        """Let go on what is frozen, tell the workers to end, kill the producers, and wait for all."""
+        for post in list(self._frozen):
+            self._frozen[post] = 0.0
+        self.tend()
+        self._due.clear()
+        for post in self.producers:
+            self._living.pop(post).kill()
+        for post in self.workers:
+            self.stop(post)
+        deadline = time.monotonic() + _END_PATIENCE
+        for post in self.workers:
+            process = self._living.pop(post)
+            self._told.discard(post)
+            code = process.wait(deadline - time.monotonic())
+            if code is None:
+                process.kill()
+            if code is None or not _is_in_order(process, code):
+                self.surprises.append(
+                    Surprise(f"worker {post.number}", time.monotonic(), code or -9, process.said()[-500:].strip())
+                )
+
+    def _start(self, post: Post) -> None:
+        env = environment(self._evidence, post.number) | {"DIBS_URL": self._url}
+        if post.kind == "producer" and self._brief is not None:
+            command = ["dibs.tools.chaos.producer"]
+            env |= self._brief.environment()
+        else:
+            app, processes, slots = WORKERS[post.number]
+            command = ["dibs", "worker", f"{self._module}:{app}"]
+            command += ["-p", str(processes), "-c", str(slots), "--grace", str(_GRACE)]
+        self._started += 1
+        output = self._directory / f"{post.kind}-{post.number}-{self._started:04}.log"
+        self._living[post] = Process(*command, env=env, output=output)
+
+
+def _is_in_order(process: Process, code: int) -> bool:
+    """Tell whether a worker that was told to end did so. Before it listens it dies of SIGTERM, and holds nothing."""
+    return code == 0 or (code == -signal.SIGTERM and _READY not in process.said())
+
+
+def _parent_of(pid: int) -> int:
+    try:
+        return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+    except FileNotFoundError:
+        return 0

@@ -1,0 +1,120 @@
+"""What is wrong with what waits: nobody takes it, nobody knows it, or it does not come."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dibs.brokers.contract import QueueInfo
+from dibs.text.commands import command
+from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.tools.doctor.overdue import waits_since
+from dibs.tools.doctor.snapshot import Scene
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield what is wrong."""
+    yield from _unconsumed(scene)
+    yield from _unknown(scene)
+    yield from _stuck(scene)
+    yield from _overdue(scene)
+
+
+def _unconsumed(scene: Scene) -> Iterator[Finding]:
+    served = {queue for worker in scene.workers for queue in worker.queues}
+    for queue in scene.queues:
+        waiting = queue.ready + (queue.delayed or 0)
+        if queue.is_paused and waiting:
+            yield Finding(
+                name="paused",
+                severity="warning",
+                what=f"Queue {queue.name!r} is paused and has {count(waiting, 'waiting job')}.",
+                why="Its jobs will not start until the queue is resumed.",
+                mend=scene.command("resume", queue.name),
+            )
+        elif queue.consumers or queue.name in served:
+            continue
+        elif stranded := _stranded(scene, queue):
+            yield stranded
+        elif queue.ready:
+            yield Finding(
+                name="nobody-consumes",
+                severity="problem",
+                what=f"{count(queue.ready, 'job')} ready in queue {queue.name!r}, and no worker consumes it.",
+                why="Jobs do not run until a worker consumes their queue.",
+                mend=scene.worker_command(queue.name),
+            )
+
+
+def _stranded(scene: Scene, queue: QueueInfo) -> Finding | None:
+    """Return a finding if jobs wait in a queue that the app does not declare, so that no restart will run them."""
+    if scene.tasks is None or queue.name in scene.named:
+        return None
+    tasks = {task: number for (name, task), number in scene.backlog.counts.items() if name == queue.name and task}
+    if not tasks:
+        return None
+    mend = scene.worker_command(queue.name) + "  # until the queue is empty"
+    if scene.tasks.isdisjoint(tasks):
+        mend = f"{_restore(min(tasks))}, or use the app that has it; then run: {mend}"
+    return Finding(
+        name="stranded",
+        severity="problem",
+        what=f"{count(sum(tasks.values()), 'job')} of {list_names(sorted(tasks))} in queue {queue.name!r}, which the "
+        "app does not declare and no worker consumes.",
+        why="A waiting job keeps its queue when its task moves to another one.",
+        mend=mend,
+    )
+
+
+def _restore(task: str) -> str:
+    return f"if the task was renamed or removed, register it with @app.task(name={task!r})"
+
+
+def _unknown(scene: Scene) -> Iterator[Finding]:
+    waiting = [(task, queue, number) for (queue, task), number in scene.backlog.counts.items() if task is not None]
+    for task, queue, number in sorted(waiting):
+        known = [worker.tasks for worker in scene.workers if queue in worker.queues]
+        if not known or any(tasks is None or task in tasks for tasks in known):
+            continue
+        is_ours = scene.tasks is not None and task in scene.tasks
+        yield Finding(
+            name="unknown-task",
+            severity="problem",
+            what=f"{count(number, 'job')} of task {task!r} in queue {queue!r}, and no worker there has this task"
+            + (" (neither does the app)." if scene.tasks is not None and not is_ours else "."),
+            why="A job with an unknown task is retried for an hour, then becomes a dead letter.",
+            mend=scene.worker_command(queue)
+            if is_ours
+            else command("worker", "module:app", q=queue, url=scene.url)
+            + f"  # with the app that has this task; {_restore(task)}",
+        )
+
+
+def _stuck(scene: Scene) -> Iterator[Finding]:
+    for job in scene.stuck:
+        seconds = (scene.now - waits_since(job)) // 1000
+        yield Finding(
+            name="stuck",
+            severity="problem",
+            what=f"Job {job.id} has waited in queue {job.queue!r} for {seconds} s although a worker is idle.",
+            why="An idle worker starts a ready job at once, so this worker cannot see or claim the job.",
+            mend="restart the workers of that queue and check their logs",
+        )
+
+
+def _overdue(scene: Scene) -> Iterator[Finding]:
+    server = scene.facts.rabbitmq
+    first = "first replay the jobs in dibs.dead, which count as missing; " if server and server.lost else ""
+    for found in scene.overdue:
+        seconds = (scene.now - waits_since(found.oldest)) // 1000
+        example = f" Job {found.oldest.id} was due {seconds:,} s ago." if found.is_queue_empty else ""
+        yield Finding(
+            name="overdue",
+            severity="problem" if found.has_worker else "warning",
+            what=f"Queue {found.queue!r} lacks at least {count(found.count, 'job')} that should have been there for "
+            f"over a minute.{example}",
+            why="A policy (message-ttl, expires, max-length) or a deleted queue lost them, a cluster holds them back "
+            "since it lost its majority, or a consumer took them without reporting it.",
+            mend=f"{first}after a cluster's outage, restart the node that stayed up; otherwise exclude the queues of "
+            "dibs from such policies, and enqueue the lost jobs again: "
+            + scene.command("jobs", q=found.queue, state="ready"),
+        )

@@ -1,0 +1,66 @@
+"""What is wrong with jobs that fail: dead letters, and jobs that kill their executors."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from dibs.tools.doctor.finding import Finding, count
+from dibs.tools.doctor.snapshot import MOST_JOBS, Scene
+
+_HOUR = 3600 * 1000
+#: So many dead letters in an hour are worth a look, should they be so many times those of the hour before.
+_MANY, _TIMES = 10, 2
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield what is wrong."""
+    now = [job for job in scene.dead if (job.ended or 0) > scene.now - _HOUR]
+    before = len(scene.dead) - len(now)
+    is_cut = len(scene.dead) == MOST_JOBS  # then nobody has looked further back
+    if len(now) >= _MANY and len(now) > _TIMES * before and not (is_cut and before):
+        (reason, task, queue), most = Counter(
+            (job.reason or "unknown", job.task or "plain messages", job.queue) for job in now
+        ).most_common(1)[0]
+        yield Finding(
+            name="dead-letters-grow",
+            severity="warning",
+            what=f"{len(now)}{' or more' if is_cut else ''} jobs died in the last hour, "
+            f"{'' if is_cut else f'{before} in the hour before; '}{most} of them from {task} ({reason}).",
+            why="A sudden rise usually means that a bug was deployed or a service is down.",
+            mend=_inspect_and_replay(scene, queue, reason=reason, newer="1h"),
+        )
+    else:
+        yield from _letters(scene)
+    yield from _crashes(scene)
+
+
+def _inspect_and_replay(scene: Scene, queue: str, **filters: str) -> str:
+    replay = scene.command("dead replay", all=not filters, q=queue, **filters)
+    return f"{scene.command('dead list', queue, **filters)}  # fix the cause, then: {replay}"
+
+
+def _letters(scene: Scene) -> Iterator[Finding]:
+    for queue in scene.queues:
+        if queue.dead:
+            yield Finding(
+                name="dead-letters",
+                severity="note",
+                what=f"{count(queue.dead, 'dead letter')} in queue {queue.name!r}.",
+                why="Dead letters do not run again until you replay them.",
+                mend=_inspect_and_replay(scene, queue.name),
+            )
+
+
+def _crashes(scene: Scene) -> Iterator[Finding]:
+    guilty = {job.id: job.task or "a plain message" for job in (*scene.waiting, *scene.dead) if job.crashes}
+    if guilty:
+        tasks = ", ".join(f"{task} ({number})" for task, number in Counter(guilty.values()).most_common(3))
+        yield Finding(
+            name="crashes",
+            severity="warning",
+            what=f"{count(len(guilty), 'job')} crashed an executor: {tasks}.",
+            why="The usual causes are a lack of memory and a bug in native code. After three crashes a job becomes "
+            "a dead letter.",
+            mend=scene.command("job", next(iter(guilty))) + "  # shows the signal and the memory in use",
+        )

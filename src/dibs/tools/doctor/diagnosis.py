@@ -1,0 +1,29 @@
+"""All checks, and their findings in one list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from dibs.tools.doctor import backlog, clock, dead, file, ledger, limits, rights, schedules, server, topology, workers
+from dibs.tools.doctor.finding import SEVERITIES, Finding
+from dibs.tools.doctor.snapshot import Scene
+
+_CHECKS: tuple[Callable[[Scene], Iterable[Finding]], ...] = (
+    file.check,
+    server.check,
+    topology.check,
+    rights.check,
+    ledger.check,
+    backlog.check,
+    limits.check,
+    schedules.check,
+    workers.check,
+    dead.check,
+    clock.check,
+)
+
+
+def diagnose(scene: Scene) -> list[Finding]:
+    """Return what is wrong, the worst first."""
+    found = [finding for check in _CHECKS for finding in check(scene)]
+    return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))

@@ -1,0 +1,70 @@
+"""Findings about unique and limited jobs. `dibs limits` and the dashboard show them too."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dibs.brokers.gate import GateReport
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.workers import is_too_old, report_too_old
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield the findings, and a reminder of each number that was set by hand."""
+    yield from check_gate(
+        scene.gate, scene.workers if scene.facts.has_workers else None, is_used=scene.has_gated_tasks
+    )
+    for limit in scene.gate.limits:
+        if limit.is_set_by_hand:
+            yield Finding(
+                name="limit-set-by-hand",
+                severity="note",
+                what=f"Limit {limit.name!r} is set to {limit.allowed} by hand.",
+                why="The number in the code has no effect until the limit is reset."
+                if limit.declared is not None
+                else "No running worker declares it. The number applies again if the limit returns.",
+                mend=scene.command("limits reset", limit.name),
+            )
+
+
+def check_gate(
+    report: GateReport, workers: Sequence[WorkerInfo] | None, *, is_used: bool = False
+) -> Iterator[Finding]:
+    """Yield the reasons why keys and limits may not work.
+
+    Args:
+        report: of the gate.
+        workers: None if they are unknown.
+        is_used: the app has unique or limited tasks, which the report may not show while they have no jobs.
+    """
+    if report.is_full:
+        yield Finding(
+            name="limits-full",
+            severity="problem",
+            what="The worker that coordinates unique and limited jobs holds as many as it can, and has not read "
+            f"{count(report.unread, 'later job')}.",
+            why="Nothing is lost, but later jobs of all keys wait, order and merging are approximate, and a long "
+            "job can run twice.",
+            mend="raise the busiest limit, add workers, or enqueue fewer of these jobs in advance",
+        )
+    elif report.unread and workers is not None and all(map(is_too_old, workers)):
+        yield Finding(
+            name="limits-unread",
+            severity="warning",
+            what=f"No worker has read {count(report.unread, 'unique or limited job')}.",
+            why="On RabbitMQ, only a worker can start, merge and count these jobs.",
+            mend="start a worker of dibs 0.2 or newer",
+        )
+    if is_used or report.limits or report.unread:
+        why = "They start no unique or limited job, except those from older producers, whose keys they ignore."
+        yield from report_too_old(workers or (), "unique jobs and limits", why)
+    if tasks := sorted({task for limit in report.limits for task in limit.late_tasks}):
+        yield Finding(
+            name="producers-too-old",
+            severity="warning",
+            what=f"Jobs of these tasks arrived without their key or limit: {list_names(tasks)}.",
+            why="Their producer runs older code or another language. Workers apply the limits, but merge no calls.",
+            mend="deploy the current app with dibs 0.2 or newer wherever these tasks are enqueued",
+        )

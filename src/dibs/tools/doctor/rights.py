@@ -1,0 +1,60 @@
+"""What a login lacks in a RabbitMQ server, and the line that gives it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from dibs.model.facts import Denial, ServerFacts
+from dibs.text.commands import shell
+from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.snapshot import Scene
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield what is wrong."""
+    server = scene.facts.rabbitmq
+    if server is None:
+        return
+    denials = [each for each in server.denials if scene.may_declare or not _is_for_declaring(each, server)]
+    if not denials:
+        return
+    exchange = f"{server.prefix}dibs"
+    is_mute = Denial(right="write", name=exchange) in denials
+    lacks = "; ".join(
+        f"{right} {', '.join(names)}"
+        for right in ("configure", "write", "read")
+        if (names := [each.name for each in denials if each.right == right])
+    )
+    yield Finding(
+        name="missing-rights",
+        severity="problem" if is_mute else "warning",
+        what=f"User {server.user!r} lacks permission to {lacks}.",
+        why="This user cannot enqueue jobs."
+        if is_mute
+        else "This user can enqueue jobs, but workers and monitoring commands need more permissions.",
+        mend=_line(scene, server),
+    )
+
+
+def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
+    """Tell whether an app that declares nothing can do without this right."""
+    own = tuple(f"{server.prefix}dibs.{kind}." for kind in ("roll", "reply", "lease", "gate.inbox"))
+    return denial.right == "configure" and not denial.name.startswith(own)
+
+
+def _line(scene: Scene, server: ServerFacts) -> str:
+    """Return the command that gives a worker what it needs, and no more."""
+    dibs = re.escape(f"{server.prefix}dibs")
+    names = sorted(re.escape(server.prefix + queue) for queue in scene.named)
+    queues = f"({'|'.join(names)})" if names else ".*"
+    if scene.may_declare:
+        everything = f"^({queues}(\\.dead)?|{dibs}.*)$"
+        patterns = [everything] * 3
+    else:
+        patterns = [
+            f"^{dibs}\\.(roll|reply|lease|gate\\.inbox|schedules\\.worker)\\..*$",
+            f"^{dibs}(\\.(ledger|control|reply.*|roll.*|gate.*|(delay|lease|schedules\\.worker)\\..*))?$",
+            f"^({queues}(\\.dead)?|{dibs}|{dibs}\\.(dead|ledger|control|reply.*|roll.*|lease\\..*|gate.*|schedules.*))$",
+        ]
+    return shell("rabbitmqctl", "set_permissions", "-p", server.virtual_host, server.user, *patterns)

@@ -1,0 +1,125 @@
+"""What is wrong with a RabbitMQ server: its version, its alarms, the policies of its administrators."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+from dibs.model.facts import PolicyFacts, ServerFacts
+from dibs.text.commands import shell
+from dibs.tools.doctor.finding import Finding
+from dibs.tools.doctor.snapshot import Scene
+
+#: The oldest version that dibs is tested with, and the first that knows a limit on running times of a queue's own.
+_OLDEST, _OWN_LIMIT = (3, 10), (3, 12)
+#: A worker renews its hold after 20 minutes, and looks once a minute. In ms.
+_RENEWED = 22 * 60_000
+_RAISE_LIMIT = (
+    "rabbitmqctl eval 'application:set_env(rabbit, consumer_timeout, 31536000000).'"
+    "  # also set consumer_timeout = 31536000000 in rabbitmq.conf, so that it survives a restart"
+)
+#: A number of deliveries, or of ms (11 days), that counts as no limit.
+_UNREACHABLE = 10**9
+_COLUMNS = ("name", "arguments", "effective_policy_definition")
+#: So many of the queues that a policy applies to are named.
+_NAMED = 3
+#: What a policy may say that takes jobs away, and how.
+_DROPPING = {
+    "message-ttl": "jobs that wait longer than {} ms are dropped",
+    "expires": "the queue and its jobs are deleted after {} ms without use",
+    "max-length": "jobs beyond {} messages are dropped or rejected",
+    "max-length-bytes": "jobs beyond {} bytes are dropped or rejected",
+    "delivery-limit": "jobs that were requeued {} times are dropped",
+    "consumer-timeout": "jobs that run longer than {} ms are redelivered while they still run",
+}
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield what is wrong."""
+    server = scene.facts.rabbitmq
+    if server is None:
+        return
+    alarms = [server.alarm] if server.alarm is not None else []
+    alarms += server.management.alarms if server.management is not None else []
+    if alarms:
+        yield Finding(
+            name="alarm",
+            severity="problem",
+            what=f"The server is blocking producers: {'; '.join(alarms)}.",
+            why="enqueue waits, then raises BrokerBusy. Workers continue with the jobs in their queues.",
+            mend="give the server more memory or disk space",
+        )
+    yield from _version(server)
+    if server.management is not None:
+        yield from _policies(server.management.policies, server)
+        yield from _limits(server, server.management.limits)
+
+
+def _version(server: ServerFacts) -> Iterator[Finding]:
+    major, minor = (int(part) for part in re.findall(r"\d+", server.version + ".0.0")[:2])
+    if (major, minor) < _OLDEST:
+        yield Finding(
+            name="server-too-old",
+            severity="problem",
+            what=f"The server is RabbitMQ {server.version}.",
+            why="dibs is tested with 3.10 and later.",
+            mend="upgrade the server",
+        )
+    elif (major, minor) < _OWN_LIMIT:
+        yield Finding(
+            name="consumer-timeout",
+            severity="note",
+            what=f"RabbitMQ {server.version} redelivers jobs that run longer than its consumer_timeout (30 minutes "
+            "by default). Clients cannot read this setting.",
+            why="Workers renew their hold on a long job every 20 minutes, which needs permission to declare and "
+            "write to dibs.lease.*. With a shorter timeout, one job per worker runs twice.",
+            mend="upgrade to RabbitMQ 3.12 or later; until then, keep consumer_timeout above 22 minutes",
+        )
+
+
+def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]:
+    """Tell of limits on running times that strike before workers renew their hold."""
+    for queue, limit in sorted(limits.items()):
+        if limit < _RENEWED:
+            yield Finding(
+                name="consumer-timeout",
+                severity="warning",
+                what=f"The server redelivers jobs of queue {queue!r} that run longer than {limit / 1000:g} s "
+                "(consumer_timeout).",
+                why="Workers renew their hold on a job every 20 minutes until they hit this timeout, so one job per "
+                "worker runs twice.",
+                mend=f"{_RAISE_LIMIT}; if a policy or a queue argument sets it, remove it there: "
+                + shell("rabbitmqctl", "list_queues", "-p", server.virtual_host, *_COLUMNS),
+            )
+
+
+def _lifts_limit(key: str, value: str | int, server: ServerFacts) -> bool:
+    """Tell whether a policy sets a limit so high that it protects jobs, as the guide recommends."""
+    if key not in {"delivery-limit", "consumer-timeout"} or not isinstance(value, int):
+        return False
+    return value >= _UNREACHABLE or (value < 0 and not server.version.startswith("3."))
+
+
+def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[Finding]:
+    """Tell of each policy once: one of all queues applies to dozens of dibs'."""
+    harmed: dict[tuple[str, str, str], list[str]] = {}
+    own = f"{server.prefix}dibs."
+    for policy in sorted(policies, key=lambda policy: policy.queue.startswith(own)):  # the user's queues first
+        harm = [
+            _DROPPING[key].format(value)
+            for key, value in policy.definition.items()
+            if key in _DROPPING and not _lifts_limit(key, value, server)
+        ]
+        if harm:
+            kind = "operator_policy" if policy.is_operators else "policy"
+            harmed.setdefault((kind, policy.name, "; ".join(harm)), []).append(policy.queue)
+    for (kind, name, harms), queues in harmed.items():
+        more = f" and {len(queues) - _NAMED} more" if len(queues) > _NAMED else ""
+        yield Finding(
+            name="dropping-policy",
+            severity="problem",
+            what=f"Policy {name!r} applies to {', '.join(queues[:_NAMED])}{more}: {harms}.",
+            why="Dropped jobs are lost, and the server notifies neither workers nor producers.",
+            mend=shell("rabbitmqctl", f"clear_{kind}", "-p", server.virtual_host, name)
+            + "  # or change its pattern to exclude these queues",
+        )

@@ -1,0 +1,278 @@
+"""All that the checks look at, gathered once. Changes nothing, and takes a few seconds at the most."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+from dibs.brokers.contract import Broker, Queue, QueueInfo
+from dibs.brokers.gate import GateReport
+from dibs.client.schedule_report import describe
+from dibs.errors import AccessRefused, BrokerError
+from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.facts import Facts
+from dibs.schedules.info import ScheduleInfo
+from dibs.schedules.records import Definition, Record
+from dibs.text.commands import command
+from dibs.tools.doctor.overdue import Overdue, find_overdue, waits_since
+
+#: So many jobs of a kind are looked at, the newest first.
+MOST_JOBS = 1000
+#: Seconds that reading what was recorded may take.
+_LONGEST_REFRESH = 3.0
+#: Seconds between two looks at a job that waits though it need not: workers say once a second how they are.
+_PAUSE = 1.1
+#: A job that waits for so many ms while somebody could run it is stuck, should it still do so after the pause.
+_STUCK_AFTER = 60_000
+#: How far back dead letters are counted, in ms.
+_LOOK_BACK = 2 * 3600 * 1000
+
+_WAITING: frozenset[Status] = frozenset({"ready", "delayed"})
+_RUNNING: frozenset[Status] = frozenset({"running"})
+_OVER: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
+
+
+class Scene(msgspec.Struct, frozen=True, kw_only=True):
+    """What is known at one moment. Empty where it could not be asked for."""
+
+    facts: Facts
+    #: In ms since 1970.
+    now: int
+    #: Of the dibs that looks.
+    version: str
+    #: The app and the URL as the user gave them; suggested commands repeat them.
+    app: str | None = None
+    url: str | None = None
+    #: The tasks of the app; None: none was named.
+    tasks: frozenset[str] | None = None
+    #: Queues that the app, or the user, names.
+    named: frozenset[str] = frozenset()
+    #: Whether the app makes queues by itself.
+    may_declare: bool = True
+    #: Whether the app has unique or limited tasks.
+    has_gated_tasks: bool = False
+    #: The schedules that the app declares.
+    declared: Sequence[Definition] = ()
+    queues: list[QueueInfo] = []
+    workers: list[WorkerInfo] = []
+    gate: GateReport = GateReport(limits=[])
+    schedules: list[ScheduleInfo] = []
+    #: How many jobs wait, by queue and task.
+    backlog: Backlog = Backlog({})
+    #: Jobs that are ready or delayed, the newest first.
+    waiting: list[JobInfo] = []
+    #: Jobs that wait though a worker could run them, the oldest of each queue.
+    stuck: list[JobInfo] = []
+    #: Jobs that have been ready for a long time and are in no queue.
+    overdue: list[Overdue] = []
+    #: Jobs that died in the last two hours.
+    dead: list[JobInfo] = []
+    #: Jobs that were started in the last two hours.
+    started: list[JobInfo] = []
+    #: What could not be asked for, in the broker's words.
+    troubles: list[str] = []
+    #: How much of the ledger was read before that took too long, and how much there is.
+    unread: tuple[int, int] | None = None
+
+    def may_be_gated(self, job: JobInfo) -> bool:
+        """Tell whether a job may be waiting for a key or a limit."""
+        return bool(self.gate.unread) or any(job.task in limit.tasks for limit in self.gate.limits)
+
+    def command(self, name: str, /, *arguments: object, **options: object) -> str:
+        """Return a command of dibs for the broker that was examined."""
+        return command(name, *arguments, **options, app=self.app, url=self.url)
+
+    def worker_command(self, queue: str | None = None, *, url: str | None = None) -> str:
+        """Return the command that starts a worker of the app."""
+        return command("worker", self.app or "module:app", q=queue, url=url or self.url)
+
+
+def gather(
+    broker: Broker,
+    queues: Sequence[Queue],
+    *,
+    tasks: Collection[str] | None,
+    version: str,
+    app: str | None = None,
+    url: str | None = None,
+    may_declare: bool = True,
+    has_gated_tasks: bool = False,
+    schedules: Sequence[Definition] = (),
+    is_deep: bool = False,
+) -> Scene:
+    """Look at everything.
+
+    Args:
+        broker: one that may neither create nor declare anything.
+        queues: that the app, or the user, names.
+        tasks: of the app; None: none was named.
+        version: of this dibs.
+        app, url: as the user gave them, if at all.
+        may_declare: whether the app makes queues by itself.
+        has_gated_tasks: whether the app has unique or limited tasks.
+        schedules: that the app declares.
+        is_deep: look for as long as it takes.
+
+    Raises:
+        BrokerError: the broker can't be reached.
+    """
+    facts = broker.examine(queues, is_deep=is_deep)
+    scene = Scene(
+        facts=facts,
+        now=time.time_ns() // 1_000_000,
+        version=version,
+        app=app,
+        url=url,
+        tasks=None if tasks is None else frozenset(tasks),
+        named=frozenset(queue.name for queue in queues),
+        may_declare=may_declare,
+        has_gated_tasks=has_gated_tasks,
+        declared=schedules,
+    )
+    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
+        try:
+            scene = ask(scene, broker, [queue.name for queue in queues])
+        except BrokerError as error:
+            scene = msgspec.structs.replace(scene, troubles=[*scene.troubles, str(error)])
+    return scene
+
+
+def _ask_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    if not scene.facts.has_queues:
+        return scene
+    return msgspec.structs.replace(scene, queues=broker.queues(names))
+
+
+def _ask_former_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    """Add the queues that only waiting jobs name, because RabbitMQ cannot list them."""
+    others = {queue for queue, _ in scene.backlog.counts} - {queue.name for queue in scene.queues}
+    return _ask_queues(scene, broker, [*names, *others]) if others else scene
+
+
+def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    if not scene.facts.has_workers:
+        return scene
+    try:
+        return msgspec.structs.replace(scene, workers=broker.ledger.workers())
+    except BrokerError as error:  # otherwise the checks would conclude that no worker answers
+        facts = msgspec.structs.replace(scene.facts, has_workers=False)
+        return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, str(error)])
+
+
+def _ask_gate(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    return msgspec.structs.replace(scene, gate=broker.gate.report()) if scene.facts.has_queues else scene
+
+
+def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    try:
+        records = broker.schedules.read() if scene.facts.has_queues else []
+    except AccessRefused as error:  # an app without schedules needs no permission for them
+        facts = msgspec.structs.replace(scene.facts, not_asked=[*scene.facts.not_asked, f"schedules: {error}"])
+        return msgspec.structs.replace(scene, facts=facts)
+    if scene.tasks is None and broker.capabilities.lists_queues and any("." in queue.name for queue in scene.queues):
+        not_asked = [*scene.facts.not_asked, "the schedules of apps with a namespace: pass --app for each"]
+        scene = msgspec.structs.replace(scene, facts=msgspec.structs.replace(scene.facts, not_asked=not_asked))
+    has_ledger = scene.facts.has_jobs and scene.unread is None
+    stored = {record.name for record in records}
+    records += [Record.new(each, scene.now) for each in scene.declared if each.name not in stored]
+    records.sort(key=lambda record: record.name)
+    return msgspec.structs.replace(scene, schedules=describe(broker if has_ledger else None, records, {}))
+
+
+def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    del names
+    if not scene.facts.has_jobs:
+        return scene
+    deadline = time.monotonic() + _LONGEST_REFRESH
+
+    def check(read: int, total: int) -> None:
+        if read < total and time.monotonic() > deadline:
+            raise _TooLong(read, total)
+
+    try:
+        broker.ledger.on_progress = check
+        broker.ledger.refresh()
+    except _TooLong as error:
+        return msgspec.structs.replace(scene, unread=(error.read, error.total))
+    finally:
+        broker.ledger.on_progress = None
+    since = scene.now - _LOOK_BACK
+    scene = msgspec.structs.replace(
+        scene,
+        backlog=broker.ledger.backlog(),
+        dead=_jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since)),
+        started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
+    )
+    if not scene.facts.has_workers:
+        return scene  # whether what waits is running already, nobody can say
+    waiting = _jobs(broker, JobSelection(statuses=_WAITING))
+    return msgspec.structs.replace(
+        scene,
+        waiting=waiting,
+        started=scene.started + _jobs(broker, JobSelection(statuses=_RUNNING, since=since)),
+        stuck=_find_stuck(scene, broker, [job for job in waiting if not scene.may_be_gated(job)]),
+    )
+
+
+def _ask_overdue(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+    """Compare the ledger with the queues, if all that can hold a job could be counted."""
+    server, facts = scene.facts.rabbitmq, scene.facts
+    if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
+        return scene
+    if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
+        return scene
+    others = {queue for queue, _ in scene.backlog.counts}.difference(names)
+    unavailable = set(server.unavailable)
+    if uncounted := others.difference(queue.name for queue in scene.queues):  # each is deleted or unavailable
+        again = broker.examine([Queue(name=name) for name in uncounted]).rabbitmq
+        unavailable.update((again or server).unavailable)
+    names = [name for name in (*names, *others) if server.prefix + name not in unavailable]
+    overdue = find_overdue(broker, names, scene.now)
+    empty = {each.queue for each in overdue if each.is_queue_empty}  # their workers are not to blame
+    stuck = [job for job in scene.stuck if job.queue not in empty]
+    return msgspec.structs.replace(scene, overdue=overdue, stuck=stuck)
+
+
+def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
+    return broker.ledger.jobs(selection, limit=MOST_JOBS).jobs
+
+
+def _find_stuck(scene: Scene, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return the oldest job of each queue that waits while a worker is idle there, and still so a moment later."""
+    paused = {queue.name for queue in scene.queues if queue.is_paused}
+    oldest: dict[str, JobInfo] = {}
+    for job in waiting:  # the newest first: the last one of a queue counts
+        is_old = scene.now - waits_since(job) > _STUCK_AFTER
+        if job.status == "ready" and is_old and job.queue not in paused and has_idle(scene.workers, job.queue):
+            oldest[job.queue] = job
+    if not oldest:
+        return []
+    time.sleep(_PAUSE)
+    workers = broker.ledger.workers()
+    again = [broker.ledger.job(job.id) for job in oldest.values() if has_idle(workers, job.queue)]
+    return [job for job in again if job is not None and job.status == "ready"]
+
+
+def has_idle(workers: Sequence[WorkerInfo], queue: str) -> bool:
+    """Tell whether a worker of that queue has a free slot."""
+    return any(
+        queue in worker.queues
+        and not worker.is_ending
+        and sum(executor.held for executor in worker.executors) < worker.slots
+        for worker in workers
+    )
+
+
+class _TooLong(Exception):
+    """Reading what was recorded takes longer than a look may."""
+
+    def __init__(self, read: int, total: int) -> None:
+        super().__init__(f"{read} of {total}")
+        self.read = read
+        self.total = total

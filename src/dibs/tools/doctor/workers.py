@@ -1,0 +1,69 @@
+"""What is wrong with the workers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.tools.doctor.snapshot import Scene
+
+#: So many workers are named at the most.
+_NAMED = 3
+
+
+def is_too_old(worker: WorkerInfo) -> bool:
+    """Tell whether a worker's version lacks schedules, unique jobs and limits."""
+    return worker.version.startswith("0.1.")
+
+
+def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str) -> Iterator[Finding]:
+    """Name those of these workers that are too old for a feature in use."""
+    if old := [f"{worker.worker} ({worker.version})" for worker in workers if is_too_old(worker)]:
+        yield Finding(
+            name="workers-too-old",
+            severity="problem" if len(old) == len(workers) else "warning",
+            what=f"These workers are too old for {feature}: {list_names(old)}.",
+            why=why,
+            mend="install dibs 0.2 or newer there, then restart these workers",
+        )
+
+
+def check(scene: Scene) -> Iterator[Finding]:
+    """Yield what is wrong."""
+    yield from _stopped_parts(scene.workers)
+    others = [worker for worker in scene.workers if worker.version != scene.version]
+    if others:
+        named = ", ".join(f"{worker.worker} {worker.version}" for worker in others[:_NAMED])
+        yield Finding(
+            name="versions-differ",
+            severity="warning",
+            what=f"dibs is {scene.version} here, but a different version on {len(others)} of "
+            f"{count(len(scene.workers), 'worker')}: {named}{' …' if len(others) > _NAMED else '.'}",
+            why="Older versions do not support all features of newer ones.",
+            mend="install the newest dibs on each machine, then restart the workers",
+        )
+    if not scene.facts.has_workers:
+        return
+    served = {queue for worker in scene.workers for queue in worker.queues}
+    for queue in scene.queues:
+        if queue.consumers and queue.name not in served:
+            yield Finding(
+                name="silent-consumer",
+                severity="note",
+                what=f"Queue {queue.name!r} has a consumer that sends no worker heartbeats.",
+                why="It is another program, or a worker that is hung, stopped or still starting.",
+                mend="if it is a dibs worker, restart it",
+            )
+
+
+def _stopped_parts(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
+    for part in sorted({part for worker in workers for part in worker.errors}):
+        stopped = [worker for worker in workers if part in worker.errors]
+        yield Finding(
+            name="worker-incomplete",
+            severity="problem",
+            what=f"The {part} of these workers cannot start: {list_names([worker.worker for worker in stopped])}.",
+            why=stopped[0].errors[part],
+            mend="remove that cause; the workers try again by themselves",
+        )

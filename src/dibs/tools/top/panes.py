@@ -1,0 +1,255 @@
+"""The rows of each pane, as wide as there is room."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from dibs.brokers.contract import QueueInfo
+from dibs.client.terms import format_tags
+from dibs.ledger.slots import busy
+from dibs.ledger.snapshot import Running, WorkerInfo
+from dibs.tools.top import wording
+from dibs.tools.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
+from dibs.tools.top.snapshot import Failed, FoundJob, Rates
+from dibs.tools.top.view import Operation, Pane, View
+
+#: Columns of a bar of progress.
+_BAR = 10
+#: From this width on, a pane has room for what is good to know besides.
+_WIDE = 100
+#: Columns of the numbers behind a queue, and behind a worker.
+_QUEUE_NUMBERS, _WORKER_NUMBERS = 57, 39
+#: Columns of a worker's slots, unless they need more.
+_SLOTS = 7
+#: A table is as wide as its names need, and so wide at least: numbers stand near the name that they are about.
+_NARROWEST = 78
+
+
+class Row(msgspec.Struct, frozen=True):
+    """One row of a pane."""
+
+    #: The same from look to look, and in no other row of its pane.
+    key: str
+    line: StyledLine
+    #: All about it, for the line below the panes.
+    detail: str
+    #: What can be done to it.
+    operation: Operation | None = None
+
+
+class PaneContent(msgspec.Struct, frozen=True):
+    """A pane's rows and what stands above them."""
+
+    name: str
+    #: Columns of the name, and what stands behind it.
+    room: int
+    heads: str
+    rows: list[Row]
+    #: How many there are of what the pane is about.
+    count: int
+    #: Shown where there are no rows.
+    empty: str
+
+
+def body(pane: Pane, view: View, width: int) -> PaneContent:
+    """Return what a pane has to show."""
+    match pane:
+        case "queues":
+            return _queues(view, width)
+        case "workers":
+            return _workers(view, width)
+        case "failures":
+            return _search_results(view, width) if view.state.tags else _failures(view, width)
+
+
+def rows(pane: Pane, view: View) -> list[Row]:
+    """Return a pane's rows where it does not matter how wide they are."""
+    return body(pane, view, _WIDE).rows
+
+
+def _none(what: str, *, is_known: bool) -> str:
+    """Return what is shown instead of rows: who can't be asked does not say that there are none."""
+    return f"no {what}" if is_known else f"{what} are unavailable"
+
+
+def _breadth(view: View, width: int) -> int:
+    """Return how wide the tables of queues and workers are: as wide as each other."""
+    if view.look is None:
+        return width
+    queues = [width_of(one_line(info.name)) + 7 * info.is_paused for info in view.look.queues]
+    workers = [width_of(f"{one_line(worker.worker)}  {_names(worker)}") + 9 for worker in view.look.workers]
+    needed = max(queues, default=0) + _QUEUE_NUMBERS, max(workers, default=0) + _WORKER_NUMBERS
+    return min(width, max(_NARROWEST, *needed))
+
+
+def _names(worker: WorkerInfo) -> str:
+    return one_line(", ".join(worker.queues))
+
+
+def _queues(view: View, width: int) -> PaneContent:
+    found = view.look.queues if view.look else ()
+    workers = view.look.workers if view.look else ()
+    room = max(_breadth(view, width) - _QUEUE_NUMBERS, 8)
+    heads = "".join(right(name, 8) for name in ("ready", "running", "delayed")) + right("dead", 6)
+    heads += right("done", 8) + right("change", 9) + right("consumers", 10)
+    made = [_queue(info, workers, view.rates, room) for info in found]
+    return PaneContent("QUEUES", room, heads, made, len(found), "no queues")
+
+
+def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: int) -> Row:
+    name = one_line(info.name)
+    done = rates.queues.get(info.name)
+    shown = left(name, room - 7) + " paused" if info.is_paused else left(name, room)
+    line = (
+        (shown, "warn" if info.is_paused else ""),
+        (right(wording.number(info.ready), 8), ""),
+        (right(wording.number(info.running), 8), "good" if info.running else "dim"),
+        (right(wording.number(info.delayed), 8), "" if info.delayed else "dim"),
+        (right(wording.number(info.dead, 5), 6), "bad" if info.dead else "dim"),
+        (right(wording.per_second(done), 8), "" if done else "dim"),
+        (right(wording.change(rates.changes.get(info.name)), 9), "dim"),
+        (right(wording.number(info.consumers), 10), "bad" if info.ready and not info.consumers else ""),
+    )
+    operation = Operation("resume" if info.is_paused else "pause", info.name, name=name)
+    return Row(info.name, line, f"queue {name}{_why(info, workers)}", operation)
+
+
+def _why(info: QueueInfo, workers: Sequence[WorkerInfo]) -> str:
+    """Return why jobs wait in a queue, where that can be told."""
+    if info.is_paused:
+        return " · paused: no job starts until it is resumed"
+    if not info.ready:
+        return ""
+    if not info.consumers:
+        return " · jobs are waiting, but it has no consumer"
+    serving = [worker for worker in workers if info.name in worker.queues]
+    is_full = bool(serving) and all(busy(worker) == worker.slots for worker in serving)
+    return " · jobs wait for a slot: all of its workers are busy" * is_full
+
+
+def _workers(view: View, width: int) -> PaneContent:
+    found = view.look.workers if view.look else ()
+    slots = max([_SLOTS, *(len(f" {worker.slots}/{worker.slots}") for worker in found)])
+    room = max(_breadth(view, width) - _WORKER_NUMBERS - (slots - _SLOTS), 20)
+    heads = right("slots", slots) + right("done", 8) + right("failed", 9)
+    heads += right("memory", 9) + right("up", 6)
+    made: list[Row] = []
+    for worker in found:
+        made.append(_worker(worker, view, room, slots))
+        jobs = [job for executor in worker.executors for job in executor.running]
+        # The right to start is given oldest first: what is beyond the slots is held ahead, about to run.
+        begun = sorted(jobs, key=lambda job: job.since)[: worker.slots]
+        made += [_running(job, worker, view.now, width) for job in begun]
+    return PaneContent(
+        "WORKERS",
+        room,
+        heads,
+        made,
+        len(found),
+        _none("workers", is_known=view.look is None or (view.look.has_ledger and view.look.has_workers)),
+    )
+
+
+def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
+    pace = view.rates.workers.get(worker.worker)
+    memory = worker.memory_bytes + sum(executor.memory_bytes for executor in worker.executors)
+    taken = busy(worker)
+    name, queues = one_line(worker.worker), _names(worker)
+    failed = pace.failed if pace else None
+    line = (
+        *_filled(((name, "title"), (" stopping" * worker.is_ending, "warn"), (f"  {queues}", "dim")), room),
+        (right(f"{taken}/{worker.slots}", slots), "good" if taken else "dim"),
+        (right(wording.per_second(pace.done if pace else None), 8), ""),
+        (right(wording.per_second(failed), 9), "bad" if failed else "dim"),
+        (right(wording.megabytes(memory), 9), ""),
+        (right(wording.age(view.now - worker.started), 6), "dim"),
+    )
+    counts = ", ".join(f"{wording.number(count)} {one_line(kind)}" for kind, count in worker.ended.items() if count)
+    says = [f"worker {name}", f"dibs {one_line(worker.version)}", f"queues {queues}"]
+    says += [counts] * bool(counts) + ["takes no new jobs"] * worker.is_ending
+    return Row(f"worker {worker.worker}", line, " · ".join(says))
+
+
+def _filled(spans: Iterable[Span], room: int) -> StyledLine:
+    """Return a line in exactly so many columns."""
+    line = fit(spans, room)
+    return (*line, (" " * (room - sum(width_of(text) for text, _ in line)), ""))
+
+
+def _running(job: Running, worker: WorkerInfo, now: int, width: int) -> Row:
+    task = one_line(job.task or "plain message")
+    where = one_line(job.queue)
+    attempt = f"attempt {job.attempt}" if job.attempt > 1 else ""
+    names = 26 if width < _WIDE else 40
+    line = [
+        ("  " + right(wording.span(now - job.since), 7) + "  ", "good"),
+        (left(task, names) + " ", ""),
+        (left(where, 12) + " ", "dim"),
+    ]
+    if attempt:
+        line.append((f"{attempt}  ", "warn"))
+    if job.progress is not None:
+        bar = wording.bar(job.progress, _BAR)
+        line.append((f"{bar} " if bar else "", "good"))
+        line.append((f"{wording.far(job.progress)} {one_line(job.progress.note)}", ""))
+    says = [f"job {one_line(job.id)}", task, f"queue {where}", f"in {one_line(worker.worker)}"]
+    operation = Operation("cancel", job.id, name=f"{task} {one_line(job.id)}")
+    return Row(f"job {job.id}", fit(line, width), " · ".join(says), operation)
+
+
+def _search_results(view: View, width: int) -> PaneContent:
+    look, heads = view.look, f"with {format_tags(view.state.tags)}"
+    if look is None or look.tags != view.state.tags:
+        return PaneContent("JOBS", 11, heads, [], 0, "searching …")
+    made = [_search_result(found, width, view.now) for found in look.found]
+    heads += " (newest only)" * look.has_more
+    return PaneContent("JOBS", 11, heads, made, len(made), _none("matching jobs", is_known=look.has_ledger))
+
+
+def _search_result(found: FoundJob, width: int, now: int) -> Row:
+    job = found.job
+    task, tags = one_line(job.task or "plain message"), format_tags(job.tags)
+    changed = job.ended or job.started or job.enqueued
+    note = wording.far(job.progress) if job.progress and job.status == "running" else found.gist
+    line = (
+        (left(wording.moment(changed, now) if changed else "–", 11), "dim"),
+        (left(job.status, 10), {"dead": "bad", "running": "good"}.get(job.status, "")),
+        (left(task, 22 if width < _WIDE else 32) + " ", ""),
+        (f"{tags}  ", "dim"),
+        (note, ""),
+    )
+    says = [f"job {one_line(job.id)}", f"queue {one_line(job.queue)}", f"attempt {job.attempt}", note]
+    operation = Operation(
+        "replay" if job.status == "dead" else "cancel", job.id, job.queue, f"{task} {one_line(job.id)}"
+    )
+    is_final = job.status in {"done", "cancelled"}
+    return Row(job.id, fit(line, width), " · ".join(filter(None, says)), None if is_final else operation)
+
+
+def _failures(view: View, width: int) -> PaneContent:
+    found = view.look.failures if view.look else ()
+    names = 26 if width < _WIDE else 40
+    made = [_failure(info, names, width, view.now) for info in found]
+    heads = left("task", names) + " error"
+    return PaneContent(
+        "FAILURES", 17, heads, made, len(found), _none("failures", is_known=view.look is None or view.look.has_ledger)
+    )
+
+
+def _failure(info: Failed, names: int, width: int, now: int) -> Row:
+    task = one_line(info.task or f"plain message of {info.queue}")
+    is_dead = info.outcome == "dead"
+    line = fit(
+        (
+            (wording.moment(info.at, now) + "  ", "dim"),
+            (left(one_line(info.outcome), 7), "bad" if is_dead else "warn"),
+            (left(task, names) + " ", ""),
+            (info.gist, ""),
+        ),
+        width,
+    )
+    says = [f"job {one_line(info.id)}", f"queue {one_line(info.queue)}", f"attempt {info.attempt}", info.gist]
+    operation = Operation("replay", info.id, queue=info.queue, name=f"{task} {one_line(info.id)}")
+    return Row(info.id, line, " · ".join(says), operation if is_dead else None)

@@ -1,0 +1,142 @@
+"""The thread that polls the broker, and runs the user's operations between polls.
+
+One thread does both, so the next poll shows the operation's effect. The screen never waits for it.
+"""
+
+from __future__ import annotations
+
+import queue
+import threading
+import time
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from dibs.app import Dibs
+from dibs.errors import DibsError
+from dibs.model.backoff import Backoff
+from dibs.model.message import now_ms
+from dibs.tools.top.cells import one_line
+from dibs.tools.top.snapshot import Look, look
+from dibs.tools.top.view import Operation
+
+#: Seconds between two looks at the most, while the broker can't be asked.
+_PATIENCE = 5.0
+
+
+class Trouble(msgspec.Struct, frozen=True):
+    """The broker could not be asked."""
+
+    text: str
+
+
+class OperationResult(msgspec.Struct, frozen=True):
+    """The message that follows an operation."""
+
+    text: str
+
+
+#: An exception among these is a bug in dibs.
+PollerEvent = Look | Trouble | OperationResult | Exception
+
+
+class Poller:
+    """Polls until it is closed.
+
+    Args:
+        app: the app to query.
+        tags: the initial search.
+        interval: seconds between polls.
+        on_news: called in the poller's thread when there is an event to `take`.
+    """
+
+    def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, on_news: Callable[[], None]) -> None:
+        self._app = app
+        self._tags = tags
+        self._interval = interval
+        self._on_news = on_news
+        self._news: queue.SimpleQueue[PollerEvent] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Operation | Mapping[str, str] | None] = queue.SimpleQueue()
+        # A daemon: who quits does not wait for a broker that does not answer.
+        self._thread = threading.Thread(target=self._run, name="dibs-top-poller", daemon=True)
+        self._thread.start()
+
+    def do(self, operation: Operation) -> None:
+        """Run an operation after the current poll."""
+        self._requests.put(operation)
+
+    def search(self, tags: Mapping[str, str]) -> None:
+        """Replace the search, and poll at once."""
+        self._requests.put(tags)
+
+    def take(self) -> list[PollerEvent]:
+        """Return the news since the last call."""
+        found: list[PollerEvent] = []
+        while not self._news.empty():
+            found.append(self._news.get())
+        return found
+
+    def close(self) -> None:
+        """Stop polling."""
+        self._requests.put(None)
+
+    def _run(self) -> None:
+        backoff = Backoff(first=min(2 * self._interval, _PATIENCE), limit=_PATIENCE, jitter=False)
+        failures = 0
+        try:
+            while True:
+                began = time.monotonic()
+                failures = 0 if self._look() else failures + 1
+                pause = backoff.delay_after(failures) if failures else self._interval
+                # Looking takes half of the time at the most: a broker that is slow is asked less often.
+                took = time.monotonic() - began
+                if not self._rest(max(pause - took, took)):
+                    return
+        except Exception as error:  # noqa: BLE001 -- raised again in the thread of the screen
+            self._say(error)
+
+    def _look(self) -> bool:
+        try:
+            self._say(look(self._app, self._tags, now_ms))
+        except DibsError as error:
+            self._say(Trouble(str(error)))
+            self._app.broker.close()  # the next poll reconnects, even if the file was replaced
+            return False
+        return True
+
+    def _rest(self, seconds: float) -> bool:
+        """Wait for the next poll or a request. Return False if the poller was closed."""
+        try:
+            request = self._requests.get(timeout=seconds)
+        except queue.Empty:
+            return True
+        if request is None:
+            return False
+        if not isinstance(request, Operation):
+            self._tags = request
+            return True
+        try:
+            self._say(OperationResult(carry_out(self._app, request)))
+        except DibsError as error:
+            self._say(OperationResult(f"could not {request.verb} {request.name}: {one_line(str(error))}"))
+        return True
+
+    def _say(self, news: PollerEvent) -> None:
+        self._news.put(news)
+        self._on_news()
+
+
+def carry_out(app: Dibs, operation: Operation) -> str:
+    """Run an operation, and return the message for the user."""
+    match operation.verb:
+        case "pause":
+            app.control.pause(operation.target)
+            return f"paused {operation.name}"
+        case "resume":
+            app.control.resume(operation.target)
+            return f"resumed {operation.name}"
+        case "cancel":
+            return f"cancel {operation.name}: {app.broker.cancel([operation.target])[operation.target]}"
+        case "replay":
+            count = app.control.replay(operation.target, queue=operation.queue)
+            return f"replayed {operation.name}" if count else f"{operation.name} is no longer a dead letter"

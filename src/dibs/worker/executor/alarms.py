@@ -1,0 +1,81 @@
+"""Functions called at a given time, on one thread of their own. It begins with the first alarm."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import threading
+import time
+from _thread import allocate_lock, start_new_thread  # bound before gevent can patch them
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from dibs.worker.executor.greenlets import has_green_threads
+
+#: Alarms that are not looked through.
+_FEW = 100
+
+
+class Alarm:
+    """One call that is due."""
+
+    __slots__ = ("ring",)
+
+    def __init__(self, ring: Callable[[], None]) -> None:
+        self.ring: Callable[[], None] | None = ring
+
+    def cancel(self) -> None:
+        """Don't call it. One that is being called goes on."""
+        self.ring = None
+
+
+class Alarms:
+    """What is due, in order. Shared by threads."""
+
+    def __init__(self) -> None:
+        self._lock = allocate_lock()
+        self._changed: SimpleQueue[None] = SimpleQueue()
+        self._due: list[tuple[float, int, Alarm]] = []
+        #: How many there may be until those that were cancelled are thrown out.
+        self._most = _FEW
+        self._numbers = itertools.count()
+        self._has_thread = False
+
+    def set(self, delay: float, ring: Callable[[], None]) -> Alarm:
+        """Have `ring` called in so many seconds. It must be quick: others wait behind it."""
+        alarm = Alarm(ring)
+        with self._lock:
+            if not self._has_thread:
+                self._start_thread()  # where none is to be had nothing is set, and the next alarm tries again
+            if len(self._due) >= self._most:
+                self._due = [each for each in self._due if each[2].ring is not None]
+                heapq.heapify(self._due)
+                self._most = max(_FEW, 2 * len(self._due))
+            entry = (time.monotonic() + delay, next(self._numbers), alarm)
+            heapq.heappush(self._due, entry)
+            if self._due[0] is entry:
+                self._changed.put(None)
+        return alarm
+
+    def _start_thread(self) -> None:
+        if has_green_threads():
+            start_new_thread(self._serve, ())  # a greenlet could not interrupt a job that computes
+        else:
+            threading.Thread(target=self._serve, name="dibs-alarms", daemon=True).start()
+        self._has_thread = True
+
+    def _serve(self) -> None:
+        while True:
+            with self._lock:
+                left = self._patience()
+                alarm = heapq.heappop(self._due)[2] if left == 0.0 else None
+            if alarm is None:
+                with suppress(Empty):
+                    self._changed.get(timeout=left)
+            elif (ring := alarm.ring) is not None:
+                ring()
+
+    def _patience(self) -> float | None:
+        """Return the seconds until the first alarm is due; None: there is none."""
+        return max(0.0, self._due[0][0] - time.monotonic()) if self._due else None

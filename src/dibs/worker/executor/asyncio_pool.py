@@ -1,0 +1,238 @@
+"""An executor's slots on an event loop: coroutine functions as tasks of it, plain functions on threads."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, thread
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, TypeVar
+
+from dibs.execution.exits import FORKS, exit_child, is_from_signal
+from dibs.execution.run import Call, overtime_text
+from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
+from dibs.worker.executor.executor import Executor, end_with
+from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
+from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.watch import ExecutorWatch, Interrupter
+from dibs.worker.frames import Overdue, Start
+from dibs.worker.options import TIMEOUT_PATIENCE
+
+_T = TypeVar("_T")
+
+_ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the executor cannot continue."
+
+
+def serve_on_loop(executor: Executor) -> None:
+    """Run jobs until the supervisor says stop."""
+    # The loop alone reads; a function on a thread must not take its frames.
+    with executor.line.reading, asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        forks = _ForkGuard(loop)
+        # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
+        os.register_at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
+        serving = loop.create_task(_Loop(executor).serve())
+        serving.add_done_callback(lambda _: loop.stop())
+        while not serving.done():
+            try:
+                loop.run_forever()  # also returns when a job stops the loop
+            except (SystemExit, KeyboardInterrupt) as error:
+                # asyncio lets these escape from any task. The job that awaits the task gets the error when the loop
+                # continues. But a signal may have interrupted the loop itself, which then cannot be trusted.
+                forks.exit_if_child(error)
+                if isinstance(error, KeyboardInterrupt) or is_from_signal(error):
+                    end_with(error)
+            forks.exit_if_child(None)
+        if serving.cancelled():
+            end_with(RuntimeError(_ALL_CANCELLED))
+        serving.result()
+
+
+class _ForkGuard:
+    """Keeps a child that a coroutine has forked from running its copies of the other jobs."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._depth = FORKS.depth
+        self._task: asyncio.Task[object] | None = None
+        os.register_at_fork(before=self._note_task, after_in_child=self._stop_loop)
+
+    def exit_if_child(self, error: BaseException | None) -> None:
+        """End a forked child as the task that forked it has ended."""
+        if FORKS.depth == self._depth:
+            return
+        if self._task is not None and self._task.done() and not self._task.cancelled():
+            exit_child(self._task.exception())
+        exit_child(error or RuntimeError("A forked child cannot use its parent's event loop."))
+
+    def _note_task(self) -> None:
+        self._task = asyncio.current_task(self._loop)
+
+    def _stop_loop(self) -> None:
+        for handle in getattr(self._loop, "_ready", ()):  # `stop` alone would still run these
+            handle.cancel()
+        if self._loop.is_running():
+            self._loop.stop()
+
+
+class _Loop:
+    def __init__(self, executor: Executor) -> None:
+        self._executor = executor
+        self._line = executor.line
+        self._threads = ThreadPoolExecutor(executor.slots, thread_name_prefix="dibs-slot")
+        self._native_threads = 0
+        self._native_calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]]] = SimpleQueue()
+        self._interrupter: Interrupter = ThreadInterrupter(executor.alarms)
+        self._running: set[asyncio.Task[None]] = set()
+        self._coroutines: dict[int, _CoroutineWatch] = {}
+        self._stop = asyncio.Event()
+
+    async def serve(self) -> None:
+        await self._executor.start()
+        self._loop = asyncio.get_running_loop()
+        self._serving = asyncio.current_task()
+        if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
+            self._interrupter = MainThreadInterrupter(self._line, self._executor.alarms)
+            # Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
+            vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
+        self._executor.isolation.save()
+        self._line.on_cancel = self._cancel
+        self._loop.add_reader(self._line.fileno(), self._read)
+        await self._stop.wait()
+        self._loop.remove_reader(self._line.fileno())
+        await self._executor.stop()
+        self._threads.shutdown(wait=False)
+
+    def _read(self) -> None:
+        self._line.read()
+        if self._line.is_stopped:
+            self._stop.set()
+        self._take()
+
+    def _take(self) -> None:
+        """Start what may be started; while all slots are taken, permits are left to the supervisor."""
+        while len(self._running) < self._executor.slots:
+            start = self._line.take()
+            if start is None:
+                return
+            running = asyncio.create_task(self._run(start))
+            self._running.add(running)  # the loop itself holds tasks weakly
+            running.add_done_callback(self._finish)
+
+    def _finish(self, task: asyncio.Task[None]) -> None:
+        self._running.discard(task)
+        if task.cancelled() or task.exception() is not None:
+            end_with(task.exception() if not task.cancelled() else None)
+        if len(self._running) == self._executor.slots - 1 and not self._stop.is_set():
+            self._take()
+
+    async def _run(self, start: Start) -> None:
+        begun = self._executor.runner.begin(start.message)
+        if not isinstance(begun, Call):
+            outcome = begun
+        elif begun.is_async:
+            outcome = await self._await(start.number, begun)
+            if begun.hooks is not None and isinstance(outcome, Dead):
+                for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
+                    await self._on_thread(flush)
+        else:
+            context = copy_context()  # has what the start hooks set, which a thread knows nothing of
+            outcome = await self._on_thread(
+                lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
+            )
+        if not isinstance(outcome, Done) and self._serving is not None and self._serving.cancelling():
+            end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
+        self._line.finish(start.number, outcome)
+
+    def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
+        if self._executor.gevent is not None or find_gevent() is None:
+            return self._loop.run_in_executor(self._threads, call)
+        # gevent has patched late or in part. The pool would mix native and cooperative waits, and hang.
+        outcome: asyncio.Future[_T] = self._loop.create_future()
+        if self._native_threads < len(self._running):
+            start_new_thread(self._serve_native_calls, ())
+            self._native_threads += 1
+        self._native_calls.put((call, outcome))
+        return outcome
+
+    def _serve_native_calls(self) -> None:
+        try:
+            while True:
+                call, outcome = self._native_calls.get()
+                self._loop.call_soon_threadsafe(outcome.set_result, call())
+        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
+            end_with(error)
+
+    async def _await(self, number: int, call: Call) -> Outcome:
+        """Run a coroutine function, which is cancelled when its time is over."""
+        timeout = call.policy.timeout
+        if timeout is not None:
+            self._executor.announce(number, call, timeout)
+        watch = _CoroutineWatch(self._executor, number, call)
+        self._coroutines[number] = watch
+        self._executor.isolation.running[watch] = call.message.task or "none"
+        try:
+            if number in self._line.cancelled:
+                return Cancelled()  # asked for before it began
+            outcome = await call.arun(watch)
+            await watch.absorb()
+            if watch.is_overdue or watch.is_cancelled:
+                for delay in self._executor.leftovers.delays(watch, call.message.task or "none", number, outcome):
+                    with suppress(asyncio.CancelledError):  # a time limit may follow a cancellation, or the reverse
+                        await asyncio.sleep(delay)
+            return outcome
+        finally:
+            del self._coroutines[number]
+            watch.end()
+            self._executor.isolation.end(watch)
+
+    def _cancel(self) -> None:
+        cancel(self._interrupter.watches, self._line.cancelled)
+        for number in self._line.cancelled:
+            if (watch := self._coroutines.get(number)) is not None:
+                watch.cancel()
+
+
+class _CoroutineWatch(ExecutorWatch):
+    """Surrounds the run of a coroutine function: cancels it when its time is over or its job is cancelled."""
+
+    def __init__(self, executor: Executor, number: int, call: Call) -> None:
+        super().__init__(executor.line, executor.teller, number, call.message)
+        self._timeout = call.policy.timeout
+        self._loop = asyncio.get_running_loop()
+        self._task = asyncio.current_task()
+        self._timer = None if self._timeout is None else self._loop.call_later(self._timeout, self._expire)
+        self.is_overdue = False
+
+    def why_cancelled(self, error: BaseException) -> BaseException | None:
+        """Return that its time is over, if it is; else it cancelled itself, as nobody else cancels a run."""
+        if not self.is_overdue:
+            return error
+        overtime = JobTimeout(overtime_text(self._timeout or 0.0))
+        overtime.__cause__ = error  # shows where it was
+        return overtime
+
+    def cancel(self) -> None:
+        """Cancel the run because its job is cancelled; once."""
+        if not self.is_cancelled and self._task is not None:
+            self.is_cancelled = True
+            self._task.cancel()
+
+    async def absorb(self) -> None:
+        """Take what a coroutine that cancels itself last thing leaves behind: it would end who tells of the run."""
+        if self._task is not None and self._task.cancelling():
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0)
+
+    def end(self) -> None:
+        """Count no more."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _expire(self) -> None:
+        self.is_overdue = True
+        if self._task is not None:
+            self._task.cancel()
+        self._timer = self._loop.call_later(TIMEOUT_PATIENCE, lambda: self._line.send(Overdue(self._number)))

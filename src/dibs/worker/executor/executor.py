@@ -1,0 +1,147 @@
+"""An executor's inside: an imported app, its hooks, and a line to the supervisor."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+import traceback
+from contextvars import copy_context
+from typing import Any, NoReturn
+
+from dibs.app import Dibs
+from dibs.execution.lifespan import Lifespan
+from dibs.execution.run import Call
+from dibs.model.url import mask
+from dibs.outcome import Dead, Outcome, RetryIn, clip_error
+from dibs.worker.executor.alarms import Alarms
+from dibs.worker.executor.greenlets import find_gevent, has_green_threads
+from dibs.worker.executor.importing import absolute_url
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.executor.isolation import Isolation
+from dibs.worker.executor.joblog import listen, name_isolated_loggers
+from dibs.worker.executor.leftovers import Leftovers
+from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.watch import FunctionWatch, Interrupter
+from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
+
+_GREEN_THREADS = (
+    "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
+    "Start the worker with -c 1, or use gevent."
+)
+
+
+class Executor:
+    """What the ways to serve (`serving.py`, `looping.py`) have in common."""
+
+    def __init__(
+        self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers
+    ) -> None:
+        self.line = line
+        self.slots = setup.slots
+        self.isolation = isolation
+        self.leftovers = leftovers
+        self._logs_json = setup.logs_json
+        #: The gevent module, if the slots are greenlets.
+        self.gevent: Any = None
+        self.alarms = Alarms()
+        self.teller = Teller(line, self.alarms)
+        self.lifespan = Lifespan(*app.hooks)
+        self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
+        self._schedules = app.schedules._pack()  # noqa: SLF001
+        self._catalog = app.schedules._pack_catalog()  # noqa: SLF001
+        self._app = app
+
+    @property
+    def needs_loop(self) -> bool:
+        """Whether something here is async."""
+        app = self._app
+        return (
+            self.lifespan.needs_loop
+            or any(task.is_async for task in app.tasks.values())
+            or any(listener.is_async for listener in app.listeners.values())
+        )
+
+    async def start(self) -> None:
+        """Run the start hooks and tell the supervisor that jobs may come, or that none may."""
+        app = self._app
+        try:
+            await self.lifespan.start()
+        except BaseException:  # noqa: BLE001 -- whatever a hook raises, the supervisor must hear of it
+            self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
+            sys.exit(1)
+        if has_green_threads():
+            self.gevent = find_gevent()
+            if self.gevent is None and self.slots > 1 and not self.needs_loop:
+                self.line.send(StartFailed(_GREEN_THREADS))
+                sys.exit(1)
+        self.leftovers.trace_imported()
+        listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
+        name_isolated_loggers()
+        for warning in app._hooks.check_integrations():  # noqa: SLF001
+            self.line.warn(warning)
+        self.line.send(
+            Ready(
+                url=absolute_url(app),
+                namespace=app.namespace,
+                may_declare=app.may_declare,
+                queues=app.declared(),
+                tasks=sorted(app.tasks),
+                on_dead=app._hooks.on_dead,  # noqa: SLF001
+                hooks=app._hooks.names_in_worker(),  # noqa: SLF001
+                schedules=self._schedules,
+                catalog=self._catalog,
+                gating=app._gating,  # noqa: SLF001
+            )
+        )
+
+    async def stop(self) -> None:
+        """Run the stop hooks and let go of the broker that tasks used."""
+        await self.lifespan.stop()
+        self._app.close()
+
+    def run(self, start: Start, interrupter: Interrupter) -> Outcome:
+        """Run a job whose function is plain, in a context of its own: what it sets there is not the next one's."""
+        begun = self.runner.begin(start.message)
+        if not isinstance(begun, Call):
+            return begun
+        if begun.is_async:  # `find_task` has loaded the app's first coroutine function
+            from dibs.execution.blocking import as_plain  # noqa: PLC0415 -- asyncio costs 10 MB
+
+            begun = as_plain(begun)
+        return copy_context().run(self.call, start.number, begun, interrupter)
+
+    def call(self, number: int, call: Call, interrupter: Interrupter) -> Outcome:
+        """Run a plain function, within its time limit if it has one."""
+        timeout = call.policy.timeout
+        if timeout is not None:
+            self.announce(number, call, timeout)
+        watch = FunctionWatch(self.line, self.teller, number, call.message, interrupter, timeout)
+        if self.gevent is not None:
+            watch.greenlet = self.gevent.getcurrent()
+        self.isolation.running[watch] = call.message.task or "none"
+        outcome = call.run(watch)
+        if watch.sent is not None:
+            for delay in self.leftovers.delays(watch, call.message.task or "none", number, outcome):
+                time.sleep(delay)
+        self.isolation.end(watch)
+        return outcome
+
+    def announce(self, number: int, call: Call, timeout: float) -> None:
+        """Tell the supervisor that a limited run begins: this process may be unable to say so when it is over."""
+        match call.judge_overtime():
+            case RetryIn(delay=delay):
+                self.line.send(TimerStarted(number, timeout, delay, "failed"))
+            case Dead(reason=reason):
+                self.line.send(TimerStarted(number, timeout, None, reason))
+            case other:
+                raise TypeError(f"Unexpected outcome of an exceeded time limit: {other}.")
+
+
+def end_with(error: BaseException | None) -> NoReturn:
+    """End this process here and now: a run can't be told of, and its supervisor would wait for it for ever."""
+    try:
+        traceback.print_exception(error)
+        sys.stderr.flush()
+    finally:
+        os._exit(70)

@@ -1,0 +1,59 @@
+"""An executor's import of the app, after which the location of the database is fixed."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+import threading
+import traceback
+from contextlib import suppress
+
+from dibs.app import Dibs
+from dibs.current import IMPORT_WARNING
+from dibs.errors import BadURL
+from dibs.model.url import parse
+from dibs.worker.executor.ipc import SupervisorLine
+from dibs.worker.frames import Setup
+from dibs.worker.loading import load_app
+
+#: The thread that imports. A coroutine enqueues on another one.
+_MAIN_THREAD = threading.get_ident()
+_ENQUEUES = (
+    'a module enqueues a job each time an executor imports it; move the call under `if __name__ == "__main__":` at=%s'
+)
+
+
+def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
+    """Import the app and bind it to one broker, whatever directory or environment its jobs set later."""
+    url = setup.url and absolute_url(Dibs(setup.url))  # the import may change the directory
+    if setup.path:
+        sys.path[:] = map(os.fsdecode, setup.path)
+    warn = functools.cache(line.warn)
+    is_importing = True
+    # A thread that the module starts may keep a copy of the context, so resetting the variable is not enough.
+    token = IMPORT_WARNING.set(lambda: warn(_ENQUEUES, _importing_line()) if is_importing else None)
+    try:
+        app = load_app(setup.app, setup.imports)
+    finally:
+        is_importing = False
+        IMPORT_WARNING.reset(token)
+    url = url or absolute_url(app)
+    app.use(url, may_create=True)
+    with suppress(BadURL):  # an app with a URL of its own does not read the variable
+        if parse(url).is_file and url == absolute_url(Dibs()):
+            os.environ["DIBS_URL"] = url  # for other apps in this process, and for programs that tasks start
+    return app
+
+
+def absolute_url(app: Dibs) -> str:
+    """Return the app's URL in a form that does not depend on the working directory."""
+    return app._connection.absolute_url  # noqa: SLF001 -- not part of the public interface
+
+
+def _importing_line() -> str:
+    """Return file and line of the top-level statement that is running."""
+    for frame, number in traceback.walk_stack(sys._current_frames()[_MAIN_THREAD]):  # noqa: SLF001
+        if frame.f_code.co_name == "<module>":
+            return f"{frame.f_code.co_filename}:{number}"
+    return "unknown"

@@ -1,0 +1,101 @@
+"""An executor's slots without an event loop: on the main thread, on threads, or on gevent's greenlets."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextvars import copy_context
+from typing import Any
+
+from dibs.execution.lifespan import finish
+from dibs.worker.executor.executor import Executor, end_with
+from dibs.worker.executor.greenlets import suspend_others
+from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter
+from dibs.worker.executor.relay import Relay, SlotThread
+from dibs.worker.frames import Start
+
+#: The event of a readable descriptor in gevent's loop.
+_GEVENT_READ = 1
+
+
+def serve(executor: Executor) -> None:
+    """Run jobs until the supervisor says stop."""
+    finish(executor.start())
+    if executor.slots == 1:
+        _serve_alone(executor)
+    elif executor.gevent is not None:
+        _serve_on_greenlets(executor)
+    else:
+        _serve_on_threads(executor)
+    finish(executor.stop())
+
+
+def _serve_alone(executor: Executor) -> None:
+    """Run one job at a time, on the main thread."""
+    line = executor.line
+    interrupter = MainThreadInterrupter(line, executor.alarms)
+    executor.isolation.save()
+    while not line.is_stopped:
+        start = line.take()
+        if start is None:
+            line.wait()
+        else:
+            line.finish(start.number, executor.run(start, interrupter))
+
+
+def _serve_on_greenlets(executor: Executor) -> None:
+    """Run each job in a greenlet. The main greenlet waits in gevent's hub, so that it never blocks them."""
+    line, gevent = executor.line, executor.gevent
+    interrupter = MainThreadInterrupter(line, executor.alarms)
+    executor.isolation.save()
+    busy: set[Any] = set()
+
+    def work(start: Start | None) -> None:
+        try:
+            while start is not None:
+                line.finish(start.number, executor.run(start, interrupter))
+                start = line.take()
+        except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job for ever
+            end_with(error)
+        busy.remove(gevent.getcurrent())
+
+    def stop_serving() -> None:
+        readable.stop()
+        suspend_others(busy)
+
+    hub = gevent.get_hub()
+    readable = hub.loop.io(line.fileno(), _GEVENT_READ)
+    os.register_at_fork(after_in_child=stop_serving)  # unlike threads, greenlets survive a fork
+    with line.reading:  # the signal handler must not take the frames that this greenlet waits for
+        while not line.is_stopped:
+            hub.wait(readable)
+            line.read()
+            while len(busy) < executor.slots and (start := line.take()) is not None:
+                busy.add(gevent.spawn(copy_context().run, work, start))
+
+
+def _serve_on_threads(executor: Executor) -> None:
+    """Run a job per slot at a time, each on a thread that takes the next one itself: no hand-over between threads."""
+    line = executor.line
+    relay = Relay(line)
+    interrupter = ThreadInterrupter(executor.alarms)
+    interrupter.listen(executor.line)
+    executor.isolation.save()
+
+    def work() -> None:
+        try:
+            runner = SlotThread(relay)
+            while (start := runner.take()) is not None:
+                line.finish(start.number, executor.run(start, interrupter))
+        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
+            end_with(error)
+
+    slots = [
+        # Each with a context of its own that has what the start hooks set: a thread begins with an empty one.
+        threading.Thread(target=copy_context().run, args=(work,), name=f"dibs-slot-{number}")
+        for number in range(executor.slots)
+    ]
+    for slot in slots:
+        slot.start()
+    for slot in slots:
+        slot.join()

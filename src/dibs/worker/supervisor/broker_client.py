@@ -1,0 +1,266 @@
+"""The supervisor's use of the broker: receives jobs, stores outcomes, and backs off while the broker fails."""
+
+from __future__ import annotations
+
+import logging
+import selectors
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from dibs.brokers.contract import Broker, Consumer, DrainCheck
+from dibs.errors import BrokerError, ReceiptLost, StoreGone
+from dibs.ledger.job_info import Note
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.deaths import DeathHandler, with_follow_ups
+from dibs.model.message import Delivery, now_ms
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, Run
+from dibs.process.readable import is_readable
+from dibs.schedules.members import Member
+from dibs.worker.frames import Ready
+from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.consuming import consume
+from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
+from dibs.worker.supervisor.pause import RetryPause
+from dibs.worker.supervisor.report import ids, report
+from dibs.worker.supervisor.scheduling import Scheduling
+
+if TYPE_CHECKING:
+    from dibs.metrics.tally import Tally
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds between two warnings about progress or status that could not be stored.
+_COMPLAINT_INTERVAL = 60.0
+#: Seconds between checks of the remaining grace period.
+_PATIENCE_INTERVAL = 0.25
+
+
+class BrokerClient:
+    """The one owner of a worker's consumer."""
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        self._selector = selector
+        self._broker: Broker | None = None
+        self._consumer: Consumer | None = None
+        self._drain_check: DrainCheck | None = None
+        #: Whether the consumer is registered with the selector.
+        self._is_heard = False
+        self._outcomes: list[tuple[Delivery, Outcome]] = []
+        self._interrupted: list[tuple[Delivery, Note]] = []
+        #: The number of outcomes of each kind. A requeue without a run does not count.
+        self.ended: Counter[type[Outcome]] = Counter()
+        #: Counts the stored outcomes if metrics are served.
+        self.tally: Tally | None = None
+        self._complaint_due = 0.0
+        self._on_dead: Sequence[DeathHandler] = ()
+        #: While the broker refuses: nothing is received, and outcomes are kept.
+        self.pause = RetryPause()
+        #: The consumed queues, known after `connect`.
+        self.queues: tuple[str, ...] = ()
+        #: The names of the app's tasks.
+        self.tasks: tuple[str, ...] = ()
+        #: An error that retrying cannot fix.
+        self.failure: StoreGone | None = None
+        #: The numbers of redeliveries that indicate a crash on this broker.
+        self.returns = OF_DEATHS
+        self.has_atomic_settle = True
+        self.scheduling = Scheduling()
+
+    def connect(self, ready: Ready, options: WorkerOptions) -> None:
+        """Connect to the app's broker. Raises what `consume` raises."""
+        self._broker, self._consumer, self.queues = consume(ready, options)
+        self.tasks = tuple(ready.tasks)
+        self._on_dead = ready.on_dead
+        if options.is_burst:
+            self._drain_check = DrainCheck(self._broker, self.queues)
+        self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
+        if not self._broker.capabilities.counts_deaths:
+            self.returns = OF_ANY_CAUSE
+        self._listen(self._consumer)
+        member = Member(
+            started=now_ms(),
+            queues=self.queues,
+            declared=ready.schedules,
+            catalog=ready.catalog,
+            is_burst=options.is_burst,
+        )
+        self.scheduling.start(self._consumer.schedule(member), is_burst=options.is_burst)
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether `connect` has succeeded."""
+        return self._consumer is not None
+
+    @property
+    def is_consuming(self) -> bool:
+        """Whether it receives: it is connected, and the broker does not refuse."""
+        return self.is_connected and not self.pause.is_on
+
+    @property
+    def location(self) -> str:
+        """Where the broker is, for people."""
+        return self._broker.location if self._broker is not None else ""
+
+    @property
+    def descriptors(self) -> list[int]:
+        """The descriptors that each executor must keep open."""
+        return list(self._consumer.keep_open()) if self._consumer is not None else []
+
+    @property
+    def has_outcomes(self) -> bool:
+        """Whether outcomes wait to be stored."""
+        return bool(self._outcomes)
+
+    def check_storage(self) -> None:
+        """Raise if the broker cannot store new jobs. Any thread may call this."""
+        if self._broker is not None:
+            self._broker.check_storage()
+
+    def timeout(self) -> float | None:
+        """Return the seconds until `receive` must be called even without an event, or None."""
+        if self._consumer is None or self.pause.is_on:
+            return self.pause.left
+        timeout, until_poll = self._consumer.timeout(), self.scheduling.due - time.monotonic()
+        return until_poll if timeout is None or until_poll < timeout else timeout
+
+    def end(self, delivery: Delivery, outcome: Outcome) -> None:
+        """Log an outcome and keep it for `record`, with the jobs of `on_dead` for a death."""
+        if type(outcome) is Dead:
+            outcome = with_follow_ups(outcome, delivery.message, self._on_dead)
+        self._outcomes.append((delivery, outcome))
+        if isinstance(outcome, Done):
+            self.ended[Done] += 1
+            return
+        report(delivery, outcome)
+        if not isinstance(outcome, RetryIn) or outcome.run is not None:
+            self.ended[type(outcome)] += 1
+
+    def interrupt(self, delivery: Delivery, run: Run) -> None:
+        """Note a run that was cut off without an outcome, for the job's history."""
+        self._interrupted.append((delivery, Note(interrupted=run)))
+
+    def release(self, deliveries: Iterable[Delivery]) -> None:
+        """Requeue deliveries at the next `record`. This costs no attempt."""
+        self._outcomes += [(delivery, Released()) for delivery in deliveries]
+
+    def record(self) -> None:
+        """Store the outcomes. If the broker fails, keep them and receive nothing until the retry."""
+        if self._consumer is None or not (self._outcomes or self._interrupted) or self.pause.is_on:
+            return
+        outcomes, self._outcomes = self._outcomes, []
+        if self._drain_check is not None:
+            self._drain_check.reset()
+        try:
+            if self._interrupted:
+                self._consumer.note(self._interrupted)
+                self._interrupted = []
+            if outcomes:
+                self._consumer.settle(outcomes)
+        except ReceiptLost as error:
+            log.warning("jobs ended after the broker took them back; they run again jobs=%s", ids(error.deliveries))
+            if self.tally is not None:
+                lost = [delivery.receipt for delivery in error.deliveries]
+                self.tally.count(ended for ended in outcomes if ended[0].receipt not in lost)
+        except BrokerError as error:
+            self._outcomes = outcomes + self._outcomes
+            self._begin_pause(error)
+        else:
+            self.pause.reset()
+            if self.tally is not None:
+                self.tally.count(outcomes)
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """Return at most `limit` deliveries."""
+        if self._consumer is None or self.pause.is_on:
+            return []
+        if not self._is_heard:
+            self._listen(self._consumer)
+        try:
+            if time.monotonic() >= self.scheduling.due:
+                self.scheduling.poll()
+            return self._consumer.receive(limit)
+        except BrokerError as error:
+            self._begin_pause(error)
+            return []
+
+    def lost(self) -> frozenset[object]:
+        """Return the receipts of the held deliveries that the broker has taken back."""
+        if self._consumer is None:
+            return frozenset()
+        return frozenset(delivery.receipt for delivery in self._consumer.lost())
+
+    def cancelled(self) -> frozenset[object]:
+        """Return the receipts of the held deliveries that must be cancelled."""
+        if self._consumer is None or not (asked := self._consumer.cancelled()):
+            return frozenset()
+        return frozenset(delivery.receipt for delivery in asked)
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        """Store the progress and logs of running jobs. If the broker fails, they are dropped."""
+        if self._consumer is None or self.pause.is_on:
+            return
+        try:
+            self._consumer.note(notes)
+        except BrokerError as error:
+            self._complain("progress and logs of running jobs could not be stored: %s", error)
+
+    def show(self, snapshot: WorkerInfo) -> None:
+        """Publish this worker's status, if the broker is available."""
+        if self._consumer is None or self.pause.is_on:
+            return
+        try:
+            self._consumer.show(snapshot)
+        except BrokerError as error:
+            self._complain("worker status could not be published: %s", error)
+
+    def _complain(self, text: str, error: BrokerError) -> None:
+        now = time.monotonic()
+        if now >= self._complaint_due:
+            self._complaint_due = now + _COMPLAINT_INTERVAL
+            log.warning(text, error)
+
+    def is_drained(self) -> bool:
+        """Tell whether the broker counts nothing ready in the queues that are consumed here."""
+        if self._drain_check is None or self._outcomes or self.scheduling.is_running:
+            return False
+        try:
+            if not self._drain_check.poll():
+                return False
+        except BrokerError as error:
+            self._begin_pause(error)
+            return False
+        # What was handed out while the broker counted is ready nowhere, but there to be received.
+        return self._consumer is None or not is_readable(self._consumer, 0.0)
+
+    def close(self, patience: Callable[[], float]) -> None:
+        """Store the remaining outcomes, retrying while `patience` returns seconds, and close the consumer."""
+        if self._consumer is None:
+            return
+        self.scheduling.stop()
+        self.pause.reset()
+        self.record()
+        while self._outcomes and self.failure is None and (left := patience()) > 0:
+            time.sleep(min(left, self.pause.left or 0.0, _PATIENCE_INTERVAL))
+            self.record()
+        self._consumer.close(patience)
+
+    def disconnect(self) -> None:
+        """Close the broker."""
+        if self._broker is not None:
+            self._broker.close()
+
+    def _listen(self, consumer: Consumer) -> None:
+        self._is_heard = True
+        self._selector.register(consumer, selectors.EVENT_READ, self)
+
+    def _begin_pause(self, error: BrokerError) -> None:
+        self.pause.begin()
+        if isinstance(error, StoreGone):
+            self.failure = error
+            return
+        if self._consumer is not None and self._is_heard:
+            self._is_heard = False
+            self._selector.unregister(self._consumer)  # nobody reads it meanwhile, so it may stay readable
+        log.error("the broker refuses; trying again in %.1f s: %s", self.pause.seconds, error)

@@ -1,0 +1,61 @@
+"""From what an executor says of its app to the queues that its worker consumes."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing, suppress
+
+from dibs.brokers import connect
+from dibs.brokers.contract import Broker, Consumer
+from dibs.errors import BadURL, BrokerError, UnknownQueue
+from dibs.worker.frames import Ready
+from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.prefetch import MOST
+
+log = logging.getLogger("dibs.worker")
+
+
+def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tuple[str, ...]]:
+    """Connect to the app's broker and begin to consume; returns the queues too.
+
+    Raises:
+        UnknownQueue: `-q` names a queue that the app does not and that has none of its jobs, or there is none at all.
+        BadURL: the broker can't be shared with other processes.
+        BrokerError: the broker can't be used.
+    """
+    names = sorted(queue.name for queue in ready.queues)
+    chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
+    undeclared = set(chosen) - set(names)
+    if unknown := sorted(undeclared - _find_stranded(ready, undeclared)):
+        raise UnknownQueue(
+            f"The app has no queue {unknown[0]!r}; it has: {', '.join(names) or 'none'}. "
+            f"Declare it in the app with app.queue({unknown[0]!r})."
+        )
+    if not names:
+        raise UnknownQueue(
+            f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
+            "that define its tasks in the module of the app."
+        )
+    broker = connect(ready.url, namespace=ready.namespace, may_declare=ready.may_declare)
+    if not broker.capabilities.is_shared:
+        raise BadURL(
+            f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
+            "Use app.drain() in the process itself, or a broker that is shared, such as sqlite:///dibs.db."
+        )
+    broker.declare(ready.queues)
+    for name in sorted(undeclared):
+        log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
+    queues = chosen or tuple(names)
+    return broker, ready.gating.consume(broker, queues, limit=max(options.slots, MOST) * options.executors), queues
+
+
+def _find_stranded(ready: Ready, names: set[str]) -> set[str]:
+    """Return those of these undeclared queues in which jobs of the app's tasks wait, as after a task has moved."""
+    if names:
+        broker = connect(
+            ready.url, namespace=ready.namespace, handover_timeout=5, may_declare=False, may_create=False
+        )
+        with closing(broker), suppress(BrokerError):  # the name is then refused as unknown
+            if any(queue.name in names for queue in broker.queues(names)):  # a typo must not wait for the ledger
+                return {queue for queue, task in broker.ledger.backlog().counts if task in ready.tasks} & names
+    return set()

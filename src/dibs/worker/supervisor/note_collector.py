@@ -1,0 +1,67 @@
+"""Batches the progress and logs of running jobs for the ledger, at most twice a second."""
+
+from __future__ import annotations
+
+import time
+
+from dibs.ledger.job_info import Note, Progress
+from dibs.model.message import Delivery
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.child import Child
+
+#: Seconds between two writes for running jobs, and likewise for jobs that have ended.
+_INTERVAL = 1.0
+
+
+class NoteCollector:
+    """Keeps the latest note of each run. Run numbers are unique across a worker's executors."""
+
+    def __init__(self, client: BrokerClient) -> None:
+        self._client = client
+        self._news: dict[int, tuple[Delivery, Note]] = {}
+        #: The final notes of runs that have ended and are not recorded yet.
+        self._last: list[tuple[Delivery, Note]] = []
+        self._due = self._last_due = 0.0
+        #: The latest progress of each running job.
+        self.progress: dict[int, Progress] = {}
+
+    def hear(self, child: Child, number: int, note: Note) -> None:
+        """Accept a note from an executor."""
+        if (delivery := child.running.get(number)) is None:
+            return  # it came late
+        if note.progress is not None:
+            self.progress[number] = note.progress
+        if number in self._news:
+            former = self._news[number][1]
+            note = Note(note.progress or former.progress, former.log if note.log is None else note.log)
+        self._news[number] = delivery, note
+
+    def end(self, number: int) -> None:
+        """Record that a run has ended. Its log is part of its outcome."""
+        if self.progress and self.progress.pop(number, None) is not None:
+            news = self._news.pop(number, None)
+            if news is not None and news[1].progress is not None:
+                self._last.append((news[0], Note(news[1].progress)))
+        elif self._news:
+            self._news.pop(number, None)
+
+    def tell(self) -> None:
+        """Store the notes that are due. Call it before storing outcomes, after which the ledger ignores them."""
+        if not self._news and not self._last:
+            return
+        now = time.monotonic()
+        told: list[tuple[Delivery, Note]] = []
+        if self._last and now >= self._last_due:
+            self._last_due = now + _INTERVAL
+            told += self._last
+        self._last.clear()
+        if self._news and now >= self._due:
+            self._due = now + _INTERVAL
+            told += self._news.values()
+            self._news.clear()
+        if told:
+            self._client.note(told)
+
+    def patience(self, now: float) -> float | None:
+        """Return the seconds until notes are due, or None if there are none."""
+        return max(0.0, self._due - now) if self._news else None

@@ -1,0 +1,88 @@
+"""A worker's graceful shutdown."""
+
+from __future__ import annotations
+
+import logging
+import time
+
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.signals import Signals
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds that executors get for their stop hooks.
+STOP_PATIENCE = 5.0
+
+
+class Shutdown:
+    """Begins with a signal, the end of a burst or a changed file; a second signal ends the waiting for jobs."""
+
+    def __init__(self, signals: Signals, grace: float) -> None:
+        self._signals = signals
+        self._grace = grace
+        self._deadline: float | None = None
+        self._is_asked = False
+        #: Nothing new is taken on.
+        self.is_begun = False
+        self._is_to_restart = False
+
+    def begin(self, *, grace: float | None, is_to_restart: bool = False) -> None:
+        """Stop taking jobs. Running jobs have `grace` seconds to finish; None means no limit."""
+        self.is_begun = True
+        self._is_to_restart = is_to_restart
+        self._deadline = None if grace is None else time.monotonic() + grace
+
+    def heed_signals(self) -> bool:
+        """Begin if a signal has arrived, and tell whether this call began the shutdown."""
+        if self._is_asked or not self._signals.stops:
+            return False
+        self._is_asked = True
+        self.begin(grace=self._grace)
+        return True
+
+    @property
+    def is_to_restart(self) -> bool:
+        """Whether the worker restarts afterwards. A stop signal prevents that."""
+        return self._is_to_restart and not self._signals.stops
+
+    @property
+    def left(self) -> float | None:
+        """The remaining seconds of the grace period; None if it has no limit."""
+        return None if self._deadline is None else self._deadline - time.monotonic()
+
+    def patience(self) -> float:
+        """Return the remaining seconds for storing outcomes; 0 after a second signal.
+
+        Without a signal, the grace period starts at the first call.
+        """
+        if self._signals.stops > 1:
+            return 0.0
+        if self._deadline is None:
+            self._deadline = time.monotonic() + self._grace
+        return max(0.0, self._deadline - time.monotonic())
+
+    def is_there(self, *, is_idle: bool) -> bool:
+        """Tell whether the worker must exit: it is idle, the grace period is over, or a second signal came."""
+        if not self.is_begun:
+            return False
+        return is_idle or self._signals.stops > 1 or (self.left is not None and self.left <= 0)
+
+
+def end_executors(children: list[Child]) -> None:
+    """Let executors run their stop hooks and end; kill those that take too long."""
+    for child in children:
+        if child.is_ready:
+            child.stop()
+        else:
+            child.kill()  # it is still importing, and nobody waits for that
+    deadline = time.monotonic() + STOP_PATIENCE
+    while children:
+        children = [child for child in children if child.reap() is None]
+        if children and time.monotonic() > deadline:
+            log.warning("executors did not end in time and were killed pids=%s", [child.pid for child in children])
+            for child in children:
+                child.kill()
+                child.reap(is_waiting=True)
+            return
+        if children:
+            time.sleep(0.005)

@@ -1,0 +1,112 @@
+"""Publishes a worker's status about once a second while it changes, and never while the worker is idle."""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+
+from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
+from dibs.model.message import now_ms
+from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
+from dibs.version import VERSION
+from dibs.worker.memory import resident_bytes
+from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.note_collector import NoteCollector
+from dibs.worker.supervisor.slots import Slots
+
+#: Seconds between two snapshots, and between a change and its snapshot. Without the second delay, a slot would look
+#: free between two jobs.
+_INTERVAL, _SETTLED = 1.0, 0.05
+#: Most jobs of an executor that are shown one by one.
+_MOST_RUNNING = 100
+#: The kinds of outcomes that are counted, as the snapshot names them.
+_KINDS: dict[str, type[Outcome]] = {"done": Done, "retry": RetryIn, "dead": Dead, "cancelled": Cancelled}
+
+
+class SnapshotPublisher:
+    """Builds the snapshots and decides when one is due."""
+
+    def __init__(self, options: WorkerOptions, slots: Slots, client: BrokerClient, collector: NoteCollector) -> None:
+        self._options = options
+        self._slots = slots
+        self._client = client
+        self._collector = collector
+        self._started = now_ms()
+        self._host = socket.gethostname()
+        self._shown = -math.inf
+        #: When the next one is due; None: nothing has changed since the last one, as far as was looked.
+        self._due: float | None = -math.inf
+        #: The last one.
+        self.last: WorkerInfo | None = None
+        #: Something has changed since the last one.
+        self.is_stale = True
+
+    def hurry(self) -> None:
+        """Make the next snapshot due at once."""
+        self.is_stale, self._due = True, -math.inf
+
+    def patience(self, now: float) -> float | None:
+        """Return the seconds until a snapshot is due, or None if nothing has changed."""
+        if not self.is_stale or not self._client.is_connected:
+            return None
+        if self._due is None:
+            self._due = max(self._shown + _INTERVAL, now + _SETTLED)
+        return max(0.0, self._due - now)
+
+    def look(self, now: float, *, is_ending: bool) -> None:
+        """Publish a snapshot if one is due."""
+        if self.patience(now) == 0.0:
+            self.is_stale, self._shown, self._due = False, now, None
+            self.last = self._snapshot(is_ending=is_ending)
+            self._client.show(self.last)
+
+    def _snapshot(self, *, is_ending: bool) -> WorkerInfo:
+        return WorkerInfo(
+            worker=f"{self._host}:{os.getpid()}",
+            host=self._host,
+            pid=os.getpid(),
+            version=VERSION,
+            app=self._options.app,
+            started=self._started,
+            at=now_ms(),
+            queues=list(self._client.queues),
+            tasks=list(self._client.tasks),
+            slots=self._slots.total,
+            executors=[self._executor(child) for child in self._slots.children],
+            ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
+            memory_bytes=resident_bytes(os.getpid()),
+            is_ending=is_ending,
+        )
+
+    def _executor(self, child: Child) -> ExecutorInfo:
+        shown = list(child.running.items())[:_MOST_RUNNING]
+        return ExecutorInfo(
+            pid=child.pid,
+            started=child.started,
+            memory_bytes=child.memory_bytes,
+            finished=child.finished,
+            state=_state(child),
+            running=[
+                Running(
+                    id=delivery.message.id,
+                    task=delivery.message.task,
+                    queue=delivery.message.queue,
+                    attempt=delivery.message.attempt,
+                    since=child.since[number],
+                    progress=self._collector.progress.get(number),
+                )
+                for number, delivery in shown
+            ],
+            held=len(child.running),
+        )
+
+
+def _state(child: Child) -> str:
+    if child.is_retired:
+        return "retired"
+    if not child.is_ready:
+        return "starting"
+    return "quarantine" if child.is_quarantine else "ready"

@@ -1,0 +1,522 @@
+"""The supervisor: one thread that owns the broker connection, the slots and the signals.
+
+It never imports or runs user code, so no task can starve its heartbeat, block its outcomes, leak its memory or
+crash it. Each turn it waits for news, records outcomes, receives for the free slots and hands out.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import selectors
+import socket
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from dibs.errors import AppNotFound, DibsError
+from dibs.model.url import parse
+from dibs.outcome import Done, Outcome, Released
+from dibs.worker.frames import (
+    Finished,
+    Frame,
+    Lingering,
+    Overdue,
+    OverMemory,
+    Ready,
+    Said,
+    Setup,
+    StartFailed,
+    TimerStarted,
+    Warned,
+    Worn,
+)
+from dibs.worker.options import WorkerOptions
+from dibs.worker.orphans import reap_orphans
+from dibs.worker.supervisor.activity import Activity
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.cancelling import Canceller, final
+from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.group_kill import allow_descriptors
+from dibs.worker.supervisor.note_collector import NoteCollector
+from dibs.worker.supervisor.pause import RetryPause
+from dibs.worker.supervisor.report import ids
+from dibs.worker.supervisor.shutdown import STOP_PATIENCE, Shutdown, end_executors
+from dibs.worker.supervisor.signals import Signals, Stopped
+from dibs.worker.supervisor.slots import Slots
+from dibs.worker.supervisor.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.watchdog import Watchdog
+
+if TYPE_CHECKING:
+    from dibs.worker.supervisor.health import Health
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds between an executor's last word and its death, before it is helped.
+_SILENT_PATIENCE = 2.0
+#: Seconds of silence after which a burst worker asks whether anything is still on its way.
+_BURST_SILENCE = 0.2
+#: Seconds that a turn waits at the most. A selector knows no more than 24 days, a job's time limit does.
+_LONGEST_WAIT = 3600.0
+#: A worker without any executor exits after this many failed attempts to start one.
+_MOST_FAILED_STARTS = 5
+
+
+class Supervisor:
+    """One life of a worker: from its first executor's start to its last one's end."""
+
+    def __init__(
+        self,
+        options: WorkerOptions,
+        *,
+        has_changed: Callable[[], bool] | None = None,
+        on_import: Callable[[Ready], None] | None = None,
+        on_ready: Callable[[Ready], None] | None = None,
+    ) -> None:
+        self._options = options
+        #: Asked twice a second: whether the worker is to end so that it can start anew (`--reload`).
+        self._has_changed = has_changed
+        #: Each is called once, before and after connecting. A `DibsError` from it fails the start.
+        self._report_import = on_import
+        self._report_ready = on_ready
+        self._selector = selectors.DefaultSelector()
+        self._slots = Slots(options.slots, options.executors)
+        self._client = BrokerClient(self._selector)
+        self._watchdog = Watchdog()
+        self._canceller = Canceller(self._slots, self._client)
+        self._collector = NoteCollector(self._client)
+        self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
+        #: Executors that are about to end by themselves, with the time at which they are killed should they not.
+        self._leaving: dict[Child, float] = {}
+        #: Receipts of what the executors were told to be lost.
+        self._lost: frozenset[object] = frozenset()
+        #: While executors die with nothing to do: the others go on.
+        self._spawn_pause = RetryPause()
+        self._failed_starts = 0
+        #: What new executors connect to. The first executor fixes the location of an SQLite file.
+        self._url = options.url
+        self._activity = Activity() if options.is_verbose else None
+        self._warnings: set[Warned] = set()
+        self._signals = Signals()
+        self._shutdown = Shutdown(self._signals, options.grace)
+        self._failure: Exception | None = None
+        self._quiet_since = time.monotonic()
+        #: Who asks it is told through this; None: nobody may.
+        self._health: Health | None = None
+        self._serving: AbstractContextManager[None] = nullcontext()
+        self._listening = ExitStack()
+        if options.metrics:
+            from dibs.worker.supervisor import (
+                health,  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
+                probes,  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
+            )
+
+            self._health = health.Health(self._client, self._snapshots, self._shutdown)
+            self._serving = probes.serving(options.metrics, self._health)
+
+    def run(self) -> None:
+        """Work until told to stop, or in a burst until nothing is ready.
+
+        Raises:
+            AppNotFound: the app can't be imported. What to show is its text.
+            UnknownQueue: `-q` names a queue that the app does not.
+            BadURL: the app's broker can't be shared with other processes.
+            BrokerError: the broker can't be used.
+            BadOption: nothing can listen where metrics are to be served.
+        """
+        with self._signals as signals, self._listening:
+            self._listening.enter_context(self._serving)
+            self._selector.register(signals, selectors.EVENT_READ, None)
+            try:
+                self._replace()
+                while not self._shutdown.is_there(is_idle=self._slots.is_idle and not self._client.has_outcomes):
+                    self._turn()
+            finally:
+                self._clean_up()
+        if self._failure is not None:
+            raise self._failure
+
+    def stop_listening(self) -> None:
+        """Free the address of the metrics for a successor. Any thread may call this."""
+        self._listening.close()
+
+    @property
+    def is_to_restart(self) -> bool:
+        """Whether it ended so that it starts anew."""
+        return self._shutdown.is_to_restart
+
+    # A turn
+
+    def _turn(self) -> None:
+        has_signal = False
+        news = self._selector.select(self._patience())
+        if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
+            self._hand_out()  # an idle worker was woken for one: all else can wait for so long
+        for key, events in news:
+            if key.data is None:
+                has_signal = True
+            elif isinstance(key.data, Child):
+                self._on_child(key.data, events)
+        if has_signal:  # last: it closes the sockets of the dead, whom this turn's news may name
+            self._signals.clear()
+            self._snapshots.is_stale = True
+            self._resize()
+            self._reap()
+        self._replace()
+        self._collector.tell()
+        self._client.record()
+        self._hand_out()
+        self._look_at_the_clock()
+        self._client.record()  # what was just taken back: nothing may wake the next turn for long
+        if self._client.failure is not None:
+            self._fail(self._client.failure)
+
+    def _patience(self) -> float | None:
+        """Return how long this turn may wait for news."""
+        now = time.monotonic()
+        children = self._slots.children
+        waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
+        waits += [self._watchdog.patience(children, now), self._canceller.patience(now)]
+        waits += [self._collector.patience(now), self._snapshots.patience(now)]
+        if self._health is not None:
+            self._health.turn()
+            self._health.has_executor = self._slots.has_executor
+            waits.append(self._health.patience)
+        if self._activity is not None:
+            waits.append(self._activity.timeout(now))
+        if self._leaving:
+            waits.append(min(self._leaving.values()) - now)
+        if self._options.is_burst and self._client.is_connected:
+            waits.append(_BURST_SILENCE)
+        if self._has_changed is not None:
+            waits.append(0.5)
+        waits += [child.window.patience(len(child.running), now) for child in children]
+        known = [wait for wait in waits if wait is not None]
+        return max(0.0, min(_LONGEST_WAIT, *known)) if known else None
+
+    def _on_child(self, child: Child, events: int) -> None:
+        if events & selectors.EVENT_WRITE:
+            self._flush(child)
+        if events & selectors.EVENT_READ:
+            self._snapshots.is_stale = True
+            self._read(child)
+            if child.is_silent:
+                # It ends, and SIGCHLD follows; or its task closed descriptors that were not its own.
+                self._selector.unregister(child)
+                self._leaving[child] = time.monotonic() + _SILENT_PATIENCE
+
+    def _read(self, child: Child) -> None:
+        try:
+            for frame in child.read():
+                if type(frame) is Finished:  # one per job, and `match` is slow
+                    self._on_finished(child, frame.number, frame.outcome)
+                else:
+                    self._on_frame(child, frame)
+        except msgspec.DecodeError as error:
+            log.error("executor killed: invalid message pid=%d error=%s", child.pid, error)
+            child.kill()
+        if child.advance() and child.started >= self._spawn_pause.began:  # that older ones go on proves nothing
+            self._spawn_pause.reset()
+
+    def _on_frame(self, child: Child, frame: Frame) -> None:
+        match frame:
+            case TimerStarted():
+                self._watchdog.begin(child, frame)
+            case Said(number=number, note=note):
+                self._collector.hear(child, number, note)
+            case Overdue(number=number):
+                self._on_overdue(child, number)
+            case Lingering(number=number, outcome=outcome):
+                child.mark_lingering(number, outcome)
+            case Worn():
+                child.wear_out("a thread was interrupted")
+            case OverMemory(used_bytes=used):
+                child.retire_at_limit(f"{used / 1e6:.0f} MB in use")
+                self._recall(child)
+            case Warned():
+                self._on_warned(frame)
+            case Ready():
+                self._on_ready(child, frame)
+            case StartFailed(error=error):
+                self._on_refused(child, error)
+            case _:
+                raise TypeError(f"An executor sent a {type(frame).__name__}.")
+
+    def _on_finished(self, child: Child, number: int, outcome: Outcome) -> None:
+        if number in child.cancelled:
+            outcome = final(outcome)
+        delivery = self._slots.finish(child, number)
+        self._client.end(delivery, outcome)
+        self._collector.end(number)
+        if self._activity is not None and isinstance(outcome, Done):
+            self._activity.add(delivery.message, outcome, time.monotonic())
+
+    def _on_warned(self, warning: Warned) -> None:
+        if warning not in self._warnings:  # every executor sends the same ones
+            self._warnings.add(warning)
+            log.warning(warning.text, *warning.values)
+
+    def _on_ready(self, child: Child, ready: Ready) -> None:
+        self._failed_starts = 0
+        child.mark_ready()  # even if connecting fails, its stop hooks must run
+        if not self._client.is_connected and self._failure is None:
+            try:
+                self._connect(ready)
+            except Stopped:
+                return
+            except DibsError as error:
+                self._fail(error)
+                return
+        if descriptors := self._client.descriptors:
+            child.keep_open(descriptors)
+        self._slots.start_suspects()
+
+    def _on_refused(self, child: Child, error: str) -> None:
+        child.mark_refused()
+        if not self._client.is_connected:
+            self._fail(AppNotFound(error))
+        elif self._slots.has_executor:
+            log.error("an executor could not be replaced; the others continue\n%s", error)
+        else:
+            log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
+
+    def _on_overdue(self, child: Child, number: int) -> None:
+        """Give an executor in which a run ignores its time limit nothing more; others end there in peace."""
+        if number in child.limited:
+            child.mark_overdue(number)
+            self._recall(child)
+
+    def _connect(self, ready: Ready) -> None:
+        options = self._options
+        if self._report_import is not None:
+            self._report_import(ready)
+        with self._signals.interrupting():
+            self._client.connect(ready, options)
+        if parse(ready.url).is_file:  # later executors must use the same file
+            self._url = ready.url
+        self._slots.returns = self._client.returns
+        self._slots.has_atomic_settle = self._client.has_atomic_settle
+        if self._health is not None:
+            self._health.has_executor = True
+            self._health.know(ready)
+        log.info(
+            "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
+            f"{socket.gethostname()}:{os.getpid()}",
+            self._client.location,
+            ",".join(self._client.queues),
+            self._slots.total,
+            len(ready.tasks),
+        )
+        if self._report_ready is not None:
+            self._report_ready(ready)
+
+    def _hand_out(self) -> None:
+        """Receive for the free slots and start what came."""
+        deliveries = self._canceller.sift(self._client.receive(0 if self._shutdown.is_begun else self._slots.free))
+        if ended := self._slots.assign(deliveries):
+            for delivery, outcome in ended:
+                self._client.end(delivery, outcome)
+            self._client.record()  # before anything that was assigned is started: it may end this worker
+        if deliveries:
+            self._snapshots.is_stale = True
+        if deliveries or not self._slots.is_idle:
+            self._quiet_since = time.monotonic()
+        known, self._lost = self._lost, self._client.lost()
+        for child in self._slots.children:
+            if self._lost != known:
+                child.tell_lost(self._lost)
+            self._flush(child)
+        if deliveries and self._options.max_jobs is not None:
+            self._replace()  # an executor may have got its last job
+
+    def _recall(self, child: Child) -> None:
+        """Take back what an executor has not started, for others to do."""
+        self._client.release(child.recall())
+
+    # Executors
+
+    def _replace(self) -> None:
+        """Start executors for those that are gone or worn, and for suspects; end those that are too many."""
+        self._slots.start_suspects()
+        if self._shutdown.is_begun:
+            return
+        while not self._spawn_pause.is_on and self._slots.lacks_executors:
+            self._spawn()
+        for child in self._slots.retire():
+            self._recall(child)
+        for child in self._slots.children:
+            if child.is_retired and not child.running and not child.is_stopped:
+                child.stop()
+                self._leaving.setdefault(child, time.monotonic() + STOP_PATIENCE)
+
+    def _resize(self) -> None:
+        """Have as many executors as signals asked for."""
+        for change in self._signals.take_changes():
+            if self._slots.resize(change):
+                log.info("slots changed slots=%d", self._slots.total)
+            else:
+                log.warning("the last executor stays; to stop the worker send SIGTERM slots=%d", self._slots.total)
+
+    def _spawn(self) -> None:
+        options = self._options
+        allow_descriptors(len(self._slots.children) + 1)
+        setup = Setup(
+            options.app,
+            self._url,
+            options.slots,
+            options.logs_json,
+            options.path,
+            options.imports,
+            options.max_memory,
+        )
+        try:
+            child = Child(setup, options.max_jobs)
+        except OSError as error:
+            if not self._client.is_connected:
+                raise
+            self._note_failed_start()
+            log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
+            return
+        child.set_quarantine(is_on=self._slots.lacks_quarantine)
+        self._slots.children.append(child)
+        self._selector.register(child, selectors.EVENT_READ, child)
+
+    def _flush(self, child: Child) -> None:
+        child.flush()
+        if not child.update_clogged() or child not in self._selector.get_map():
+            return
+        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if child.is_clogged else 0)
+        self._selector.modify(child, events, child)
+
+    def _reap(self) -> None:
+        """See which executors died, and what becomes of their jobs."""
+        for child in list(self._slots.children):
+            if (death := child.reap()) is not None:
+                self._bury(child, death)
+        reap_orphans([child.pid for child in self._slots.children])
+
+    def _bury(self, child: Child, death: Death) -> None:
+        self._read_last(child)
+        if child in self._selector.get_map():
+            self._selector.unregister(child)
+        self._leaving.pop(child, None)
+        self._recall(child)  # what it never started is nobody's fault
+        child.close()
+        held = list(child.running.values())
+        for number in child.running:
+            self._collector.end(number)
+        runs = [child.run_of(number) for number in child.running]
+        ended = self._slots.bury(child, death)
+        judged = {delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released)}
+        for delivery, run in zip(held, runs, strict=True):
+            if delivery.receipt not in judged:
+                self._client.interrupt(delivery, run)
+        for delivery, outcome in ended:
+            self._client.end(delivery, outcome)
+        if self._shutdown.is_begun:
+            self._client.release(self._slots.release_suspects())
+        if child.is_retired and not held:
+            return
+        if not child.is_refused:
+            log.warning("executor died pid=%d cause=%s jobs=%s", child.pid, death, ids(held))
+        if not child.is_ready and not self._client.is_connected:
+            self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
+        if not held and not self._spawn_pause.is_on:  # several that die together are one failure
+            self._note_failed_start()
+
+    def _read_last(self, child: Child) -> None:
+        """Read a dead executor's last frames, and finish the runs whose leftovers have died with it."""
+        self._read(child)
+        if child.lingering and child.verdicts is not None:
+            child.retire()  # its death is not a failed start
+        for number, outcome in list(child.lingering.items()):
+            self._on_finished(child, number, outcome)
+
+    def _note_failed_start(self) -> None:
+        """Wait before the next start. Give up if no executor works, so that a service manager can step in."""
+        self._spawn_pause.begin()
+        if self._shutdown.is_begun or any(child.is_ready for child in self._slots.children):
+            return
+        self._failed_starts += 1
+        if self._failed_starts >= _MOST_FAILED_STARTS:
+            self._fail(
+                AppNotFound(
+                    f"No executor is left for {self._options.app}, and {self._failed_starts} in a row have failed. "
+                    "Fix the error that is logged above, then start the worker again."
+                )
+            )
+
+    # The clock and the end
+
+    def _look_at_the_clock(self) -> None:
+        now = time.monotonic()
+        for child in self._slots.children:
+            if child.window.is_stale(len(child.running), now):
+                self._recall(child)
+            self._watchdog.condemn(child, now)
+        self._canceller.wake(now)
+        if self._activity is not None:
+            self._activity.tick(now)
+        for child, deadline in self._leaving.items():
+            if now >= deadline:
+                child.kill()
+                self._leaving[child] = now + STOP_PATIENCE
+        was_ending = self._shutdown.is_begun
+        self._look_for_the_end(now)
+        if self._shutdown.is_begun and not was_ending:
+            self._client.scheduling.stop()
+            self._snapshots.hurry()
+        self._snapshots.look(now, is_ending=self._shutdown.is_begun)
+
+    def _look_for_the_end(self, now: float) -> None:
+        if self._shutdown.heed_signals():
+            log.info("stopping; running jobs have %.0f s to finish jobs=%d", self._options.grace, self._slots.held)
+            self._hand_back_unstarted()
+        if self._shutdown.is_begun:
+            return
+        if self._has_changed is not None and self._has_changed():
+            log.info("a file changed; restarting when running jobs have finished jobs=%d", self._slots.held)
+            self._shutdown.begin(grace=None, is_to_restart=True)
+            self._hand_back_unstarted()
+        elif self._options.is_burst and now - self._quiet_since >= _BURST_SILENCE:
+            self._quiet_since = now
+            if self._client.is_drained():
+                self._shutdown.begin(grace=None)
+
+    def _hand_back_unstarted(self) -> None:
+        """Give to others what no executor has started (P5)."""
+        for child in self._slots.children:
+            self._recall(child)
+        self._client.release(self._slots.release_suspects())
+
+    def _fail(self, error: Exception) -> None:
+        self._failure = self._failure or error
+        self._shutdown.begin(grace=0.0, is_to_restart=True)  # as the change of a file may mend it
+
+    def _clean_up(self) -> None:
+        """Kill what still runs, hand its jobs back at no cost, and let the idle executors end in order."""
+        busy = [child for child in self._slots.children if child.running]
+        for child in busy:
+            child.kill()
+            child.reap(is_waiting=True)
+            self._read_last(child)
+            self._recall(child)
+            for number, delivery in child.running.items():
+                self._client.interrupt(delivery, child.run_of(number))
+        if self._activity is not None:
+            self._activity.flush()
+        held = self._slots.clear()
+        if held:
+            log.warning("requeued unfinished jobs=%s", ids(held))
+        self._client.release(held)
+        try:
+            self._client.close(self._shutdown.patience)
+        finally:
+            end_executors([child for child in self._slots.children if child not in busy])
+            self._client.disconnect()
+            self._selector.close()
+            for child in self._slots.children:
+                child.close()

@@ -1,0 +1,61 @@
+"""Kills executors that ignore a time limit or a cancellation."""
+
+from __future__ import annotations
+
+import logging
+import time
+
+from dibs.outcome import Cancelled
+from dibs.worker.frames import TimerStarted
+from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.crashes import judge_overtime
+
+log = logging.getLogger("dibs.worker")
+
+#: Seconds that an executor has to report an overdue run. After that, a job must be holding the GIL.
+_SILENCE = 2.0
+
+
+class Watchdog:
+    """Checks the deadlines of each executor."""
+
+    @staticmethod
+    def patience(children: list[Child], now: float) -> float | None:
+        """Return the seconds until the next check, or None if none is planned."""
+        waits = [
+            deadline - now
+            for child in children
+            if child.limited and child.verdicts is None
+            for number, (deadline, _) in child.limited.items()
+            if number not in child.overdue
+        ]
+        return max(0.0, min(waits)) if waits else None
+
+    @staticmethod
+    def begin(child: Child, began: TimerStarted) -> None:
+        """Note that a run with a time limit has begun."""
+        child.start_timer(began, time.monotonic() + began.timeout + TIMEOUT_PATIENCE + _SILENCE)
+
+    @staticmethod
+    def condemn(child: Child, now: float) -> bool:
+        """Kill an executor if necessary, and tell whether it was killed.
+
+        That happens if all its jobs ignore their time limits, if one blocks it beyond its limit, or if one ignores
+        a cancellation. Its other jobs are requeued without losing an attempt.
+        """
+        if child.verdicts is not None or not (child.limited or child.cancelled):
+            return False
+        guilty = {number for number, (deadline, _) in child.limited.items() if now >= deadline} - child.overdue
+        is_ignored = any(now >= deadline for deadline in child.cancelled.values())
+        if not guilty and not is_ignored and not (child.overdue and child.overdue == set(child.running)):
+            return False
+        verdicts = {
+            number: judge_overtime(child.running[number], child.limited[number][1], child.run_of(number))
+            for number in guilty | child.overdue
+        }
+        verdicts |= {number: Cancelled(child.run_of(number)) for number in child.cancelled}
+        what = "a cancellation" if is_ignored else "a time limit"
+        log.warning("executor killed: it ignores %s pid=%d", what, child.pid)
+        child.kill_with(verdicts)
+        return True
