@@ -11,7 +11,7 @@ import dibs
 from dibs.cli.main import _parser
 from dibs.dashboard import dashboard
 from dibs.metrics.families import of_queues, of_workers
-from dibs.metrics.tally import Tally
+from dibs.metrics.tally import OutcomeCounters
 from dibs.otel import instrument
 from dibs.worker.supervisor import health, probes
 
@@ -86,7 +86,7 @@ def _routes():
 
 
 def _metrics():
-    families = [*Tally([]).families(), *of_queues([]), *of_workers([])]
+    families = [*OutcomeCounters([]).families(), *of_queues([]), *of_workers([])]
     if hasattr(dibs, "Limit"):
         from dibs.metrics import limits, schedules
 

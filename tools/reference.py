@@ -23,7 +23,7 @@ from dibs.metrics.exposition import Family
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import of_schedules
-from dibs.metrics.tally import Tally
+from dibs.metrics.tally import OutcomeCounters
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
 NOTICE = "<!-- Generated from the source by `make reference`. Do not edit. -->"
@@ -207,7 +207,7 @@ def _metrics():
         "## Jobs\n\nServed by workers, with the labels `queue` and `task`. The counter also has `outcome`: `done`, "
         "`retry`, `dead` or `cancelled`. Plain messages have the task `(plain)`, and unregistered tasks `(unknown)`. "
         "Buckets are powers of two from 1 ms to 70 minutes. Waiting times depend on two hosts' clocks.": (
-            Tally([]).families()
+            OutcomeCounters([]).families()
         ),
         "## Queues\n\nServed by the dashboard, and by each worker for its own queues, with the label `queue`. Values "
         "are up to five seconds old, and absent while the broker is unreachable.": of_queues([]),

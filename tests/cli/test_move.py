@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from dibs.brokers.move_contract import Piece
+from dibs.brokers.move_contract import MoveItem
 from dibs.cli.move import _Bar, _tell_doubt
 from dibs.model.message import Message
-from dibs.tools.move.tally import Tally
+from dibs.tools.move.tally import MoveCounts
 from tests.cli.conftest import Shell
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def test_how_far_it_is_can_be_shown_before_anything_has_moved() -> None:
     bar = _Bar(cast("Screen", SimpleNamespace(has_drawing=False, transient=shown.append)))
     bar._shown -= 1.0
 
-    bar.show(Tally())
+    bar.show(MoveCounts())
 
     assert "0 of 0" in shown[0]
 
@@ -52,7 +52,7 @@ def test_how_far_it_is_can_be_shown_before_anything_has_moved() -> None:
 def test_a_strangers_id_does_not_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     message = Message(body=b"", queue="a", id="\x1b[2Jone")
 
-    _tell_doubt([Piece(message=message, hold=None)])
+    _tell_doubt([MoveItem(message=message, hold=None)])
 
     assert capsys.readouterr().err == "possibly twice: \\x1b[2Jone in queue a\n"
 

@@ -16,7 +16,7 @@ from types import TracebackType
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.move_contract import Piece
+from dibs.brokers.move_contract import MoveItem
 from dibs.model.message import new_id
 from dibs.tools.move.mover import Mover
 from tests.crash import tasks
@@ -126,7 +126,7 @@ class Route:
         world.open().queues(["default", "async", "left", "middle", "right", "plain"])
         return world.url
 
-    def _doubt(self, pieces: Sequence[Piece]) -> None:
+    def _doubt(self, pieces: Sequence[MoveItem]) -> None:
         self.doubts += [piece.id for piece in pieces]
 
 

@@ -18,7 +18,7 @@ import pytest
 from dibs import Dibs
 from dibs.errors import DibsError
 from dibs.model.selection import EVERY
-from dibs.tools.chaos.processes import Crew
+from dibs.tools.chaos.processes import Processes
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from tests.crash.node_keeper import kill_options
 from tests.rabbit_node import Node
@@ -231,7 +231,7 @@ def test_ctrl_c_ends_it_in_good_order_with_a_report_of_what_was_done(tmp_path: P
 
 
 def test_workers_that_are_told_to_end_before_they_listen_are_no_surprise(tmp_path: Path) -> None:
-    crew = Crew(tmp_path, tmp_path, f"sqlite:///{tmp_path}/queue.db")
+    crew = Processes(tmp_path, tmp_path, f"sqlite:///{tmp_path}/queue.db")
 
     crew.start_workers()
     crew.end()

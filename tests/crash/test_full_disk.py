@@ -14,7 +14,7 @@ from dibs.model.raised import error_class
 from dibs.model.selection import EVERY
 from dibs.outcome import Dead, Done, RetryIn, Run
 from dibs.tools.doctor.diagnosis import diagnose
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 from tests.rooted import as_root
 from tests.waiting import job
 from tests.worlds_sqlite import Process, SqliteWorld
@@ -233,7 +233,7 @@ def test_a_volume_that_takes_no_new_file_is_named_as_the_cause(world, spoil, cau
         world.open().send([a_job(10)])
     with pytest.raises(StoreUnusable, match=cause):
         connect(f"{world.url}.new").queues()
-    findings = diagnose(Scene(facts=world.open().examine(), now=now_ms(), version="1.0"))
+    findings = diagnose(DoctorSnapshot(facts=world.open().examine(), now=now_ms(), version="1.0"))
 
     assert [each.name for each in findings if cause in each.what] == ["store-unusable"]
     assert "file-access" not in [each.name for each in findings]

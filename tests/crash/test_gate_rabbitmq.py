@@ -227,9 +227,9 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600, raising=False)
     shop.start(first := shop.skipping.enqueue(7))
     until(lambda: status(shop.app.broker, first.id))
-    on_report = leader_state.Owner.on_report
+    on_report = leader_state.LeaderState.on_report
     monkeypatch.setattr(
-        leader_state.Owner,
+        leader_state.LeaderState,
         "on_report",
         lambda *arguments: asyncio.get_running_loop().call_later(0.5, on_report, *arguments),
     )

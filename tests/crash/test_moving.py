@@ -23,7 +23,7 @@ from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusabl
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, DeadLetter, Done, Released
 from dibs.tools.move.mover import Mover
-from dibs.tools.move.tally import Tally
+from dibs.tools.move.tally import MoveCounts
 from tests.crash.moving import EACH_END, ROUTES, Route
 from tests.crash.test_broken_rabbitmq import operator
 from tests.proxy import Proxy
@@ -108,7 +108,7 @@ def ids_in(broker: Broker, queue: str) -> set[str]:
     return set(take(broker, queue, info.ready)) if info.ready else set()
 
 
-def cut_after(count: int, proxy: Proxy, tally: Tally) -> None:
+def cut_after(count: int, proxy: Proxy, tally: MoveCounts) -> None:
     """Cut the line for good, once so many were moved."""
     if tally.total >= count:
         proxy.refuse()

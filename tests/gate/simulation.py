@@ -4,9 +4,9 @@ import itertools
 from collections import deque
 
 from dibs.brokers.rabbitmq.gate import backlog
-from dibs.brokers.rabbitmq.gate.leader_state import Owner
+from dibs.brokers.rabbitmq.gate.leader_state import LeaderState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
-from dibs.brokers.rabbitmq.gate.worker_state import Holdings
+from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Merged
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
@@ -37,7 +37,7 @@ class Queue:
 class Worker:
     def __init__(self, server, slots, takes):
         self.server, self.slots, self.takes = server, slots, takes
-        self.holdings = Holdings()
+        self.holdings = WorkerState()
         #: Assignments by token.
         self.jobs = {}
         self.is_frozen = False
@@ -89,7 +89,7 @@ class Server:
         self.ledger, self.answers, self.starts, self.done = [], [], [], []
         self.numbers = itertools.count(1)
         self.now = 1_000_000
-        self.backlog = backlog.Backlog()
+        self.backlog = backlog.GatedJobs()
         self.replace_owner()
 
     @property
@@ -119,8 +119,8 @@ class Server:
         self.jobs.requeue()
         self.reports.requeue()
         self.backlog.close()
-        self.backlog = backlog.Backlog()
-        self.owner = Owner(self.backlog, self.control, worker="owner", max_silence=MAX_SILENCE)
+        self.backlog = backlog.GatedJobs()
+        self.owner = LeaderState(self.backlog, self.control, worker="owner", max_silence=MAX_SILENCE)
 
     def step(self, crash_after=None):
         """Deliver all messages and carry out one step, or only its first effects. Return whether it did anything."""

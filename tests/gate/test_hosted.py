@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Dibs, Done, Limit
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, Order
-from dibs.brokers.rabbitmq.gate.worker_state import Holdings
+from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 from dibs.brokers.rabbitmq.ledger import standstill
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.model.keys import MAX_RUNNING, Keys
@@ -99,7 +99,7 @@ def test_a_worker_takes_no_more_jobs_than_one_report_can_name(world, caplog):
     ],
 )
 def test_the_fullest_report_still_fits_after_a_reconnect(keys, least):
-    holdings = Holdings()
+    holdings = WorkerState()
     while room := holdings.report(Offer(room=100_000)).offer.room:
         jobs = [Assignment(new_token(), Hold(keys, is_over=True), job("q")) for _ in range(room)]
         holdings.accept(Order((1, holdings.seen[1] + 1), jobs))

@@ -11,7 +11,7 @@ from dibs.brokers.rabbitmq.gate import backlog, leader_state
 from dibs.brokers.rabbitmq.gate.intake import Intake
 from dibs.brokers.rabbitmq.gate.protocol import Order
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
-from dibs.brokers.rabbitmq.gate.worker_registry import Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.stamp import new_stamp
 from dibs.errors import BrokerUnavailable
@@ -460,7 +460,7 @@ def test_random_crashes_exceed_no_limit_and_lose_no_call(seed):
 
 
 def test_random_crashes_exceed_a_limit_without_the_roll_call(monkeypatch):
-    monkeypatch.setattr(Roster, "has_all_answers", property(lambda roster: roster.term > 0))
+    monkeypatch.setattr(WorkerRegistry, "has_all_answers", property(lambda roster: roster.term > 0))
 
     assert any(run_with_crashes(seed) > 1 for seed in range(20))
 

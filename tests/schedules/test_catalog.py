@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dibs import Dibs, Every, Limit, Unique
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import Keys, read_keys
-from dibs.schedules.live_workers import Crew
+from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.members import Member
 
 API = Limit("api", running=1)
@@ -34,7 +34,7 @@ def member(app, *, started=0, queues=None):
 
 def follow(definition, *apps):
     for app in apps:
-        definition = Crew([member(app)]).follow(definition)
+        definition = LiveWorkers([member(app)]).follow(definition)
     return definition
 
 
@@ -96,4 +96,4 @@ def test_the_newest_worker_that_can_run_the_task_decides():
 
     crews = [second, first], [first, elsewhere], [elsewhere], [Member(started=4, queues=("default",))]
 
-    assert [Crew(each).follow(definition).template.queue for each in crews] == ["b", "a", "c", "default"]
+    assert [LiveWorkers(each).follow(definition).template.queue for each in crews] == ["b", "a", "c", "default"]

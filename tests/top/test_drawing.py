@@ -10,7 +10,7 @@ import pytest
 from dibs.text.escaping import amount
 from dibs.tools.top.cells import StyledLine, plain, width_of
 from dibs.tools.top.drawing import draw, share, snapshot
-from dibs.tools.top.snapshot import Look, Rates
+from dibs.tools.top.snapshot import Rates, TopSnapshot
 from dibs.tools.top.terminal import STYLES
 from dibs.tools.top.view import Cursor, Operation, UiState, View
 from dibs.tools.top.wording import moment
@@ -61,7 +61,7 @@ def text_of(lines: list[StyledLine]) -> str:
 
 def crowd(count: int = 60, **fields: object) -> View:
     """More of everything than fits."""
-    look = Look(
+    look = TopSnapshot(
         at=NOW,
         queues=[queue(f"queue-{number:02}") for number in range(count)],
         workers=[worker(f"web{number}:1", running(number)) for number in range(count)],
@@ -103,7 +103,7 @@ def test_it_fills_the_screen_exactly_and_is_never_too_wide(view: View, width: in
 
 @pytest.mark.parametrize("width", [20, 80, 120])
 def test_strangers_text_stays_in_its_place(width: int) -> None:
-    look = Look(
+    look = TopSnapshot(
         at=NOW,
         queues=[queue(HOSTILE)],
         workers=[worker(HOSTILE, running(1, task=HOSTILE, queue=HOSTILE), queues=[HOSTILE], version=HOSTILE)],
@@ -163,7 +163,7 @@ def test_a_broker_that_is_gone_is_named_above_what_was_seen_last() -> None:
 
 
 def test_without_a_ledger_it_does_not_say_that_there_are_no_workers() -> None:
-    look = Look(at=NOW, queues=[queue("default")], has_ledger=False, note="No workers to be seen: ledger=off.")
+    look = TopSnapshot(at=NOW, queues=[queue("default")], has_ledger=False, note="No workers to be seen: ledger=off.")
 
     shown = text_of(draw(busy(look=look), 80, 24))
 
@@ -179,7 +179,9 @@ def test_what_is_to_be_done_is_asked_first() -> None:
 
 
 def test_red_is_for_what_wants_to_be_looked_at() -> None:
-    look = Look(at=NOW, queues=[queue("dead", dead=1), queue("lonely", ready=5, consumers=0), queue("fine", ready=5)])
+    look = TopSnapshot(
+        at=NOW, queues=[queue("dead", dead=1), queue("lonely", ready=5, consumers=0), queue("fine", ready=5)]
+    )
 
     lines = draw(busy(look=look), 80, 24)
 
@@ -194,7 +196,7 @@ def test_queues_in_which_nothing_begins_are_named_above_though_they_are_out_of_s
         queue("z", ready=1234, consumers=0),
         queue("zz", ready=2, is_paused=True),
     ]
-    look = Look(at=NOW, queues=[*(queue(f"fine-{number:02}", ready=1) for number in range(40)), *stuck])
+    look = TopSnapshot(at=NOW, queues=[*(queue(f"fine-{number:02}", ready=1) for number in range(40)), *stuck])
 
     lines = draw(busy(look=look), 80, 24)
 
@@ -206,7 +208,7 @@ def test_queues_in_which_nothing_begins_are_named_above_though_they_are_out_of_s
 
 def test_a_queue_says_why_its_jobs_wait() -> None:
     def told(*jobs: int, **fields: object) -> str:
-        look = Look(at=NOW, queues=[queue("mail", **fields)], workers=[worker("w:1", *map(running, jobs))])
+        look = TopSnapshot(at=NOW, queues=[queue("mail", **fields)], workers=[worker("w:1", *map(running, jobs))])
         return text_of(draw(busy(look=look), 120, 24)).splitlines()[-2]
 
     assert told(1, 2, 3) == told(1, 2, 3, ready=1) == told(1, 2, 3, 4) == " queue mail"
@@ -243,7 +245,7 @@ def test_every_style_is_one_that_a_terminal_has() -> None:
 )
 def test_large_counts_stay_whole_and_apart(count, cells):
     full = queue("full", ready=count, running=count, delayed=count, dead=count)
-    look = Look(at=NOW, queues=[full], workers=[worker(slots=100_000)], failures=[])
+    look = TopSnapshot(at=NOW, queues=[full], workers=[worker(slots=100_000)], failures=[])
 
     shown = text_of(draw(busy(look=look, rates=Rates({}, {"full": count}, {"full": -count})), 80, 24))
 

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from dibs.ledger.statistics import Minute
-from dibs.tools.top.snapshot import Look, Pace, rates, recent
+from dibs.tools.top.snapshot import Pace, TopSnapshot, rates, recent
 from tests.top.views import NOW, queue, worker
 
 
-def look(second: float, *, said: float | None = None, done: int = 0, dead: int = 0, ready: int = 0) -> Look:
+def look(second: float, *, said: float | None = None, done: int = 0, dead: int = 0, ready: int = 0) -> TopSnapshot:
     """Return a look at one worker that said so much at that second."""
     at = NOW + int(second * 1000)
     spoken = at if said is None else NOW + int(said * 1000)
-    return Look(
+    return TopSnapshot(
         at=at,
         queues=[queue("default", ready=ready)],
         workers=[worker(at=spoken, ended={"done": done, "dead": dead})],
@@ -32,9 +32,9 @@ def test_rates_are_differences_between_looks() -> None:
 
 
 def test_queues_have_their_rates_from_the_minutes_of_the_ledger() -> None:
-    def seen(at: int, *minutes: tuple[int, str, int]) -> Look:
+    def seen(at: int, *minutes: tuple[int, str, int]) -> TopSnapshot:
         made = [Minute(start=start, queue=name, done=done) for start, name, done in minutes]
-        return Look(at=at, queues=[queue("a"), queue("b"), queue("c")], minutes=made)
+        return TopSnapshot(at=at, queues=[queue("a"), queue("b"), queue("c")], minutes=made)
 
     noon = NOW - NOW % 60_000
     first = seen(noon - 2_000, (noon - 60_000, "a", 100), (noon - 60_000, "b", 7))
@@ -57,7 +57,7 @@ def test_a_worker_with_nothing_new_to_say_is_idle() -> None:
 
 
 def test_a_worker_that_was_started_anew_is_not_compared_with_the_one_before() -> None:
-    before = Look(at=NOW, workers=[worker(started=1, at=NOW, ended={"done": 1000})])
+    before = TopSnapshot(at=NOW, workers=[worker(started=1, at=NOW, ended={"done": 1000})])
 
     assert rates([before, look(1, done=3)]).workers == {}
 

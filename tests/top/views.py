@@ -7,7 +7,7 @@ from typing import Any
 from dibs.brokers.contract import QueueInfo
 from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
-from dibs.tools.top.snapshot import Failed, Look, Pace, Rates
+from dibs.tools.top.snapshot import Failed, Pace, Rates, TopSnapshot
 from dibs.tools.top.view import View
 
 NOW = 1_800_000_000_000
@@ -58,7 +58,7 @@ def failure(number: int, **fields: Any) -> Failed:
 
 def busy(**fields: Any) -> View:
     """Two queues, a worker with two jobs, a dead letter and a retry."""
-    look = Look(
+    look = TopSnapshot(
         at=NOW,
         queues=[
             queue("default", ready=1234, running=2, delayed=7),

@@ -12,11 +12,11 @@ import pytest
 from dibs.errors import BadOption, BrokerError
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import PRODUCERS, Handover, Kind, Order, Plan, job_id, orders_by_id
-from dibs.tools.chaos.processes import Surprise
+from dibs.tools.chaos.plan import PRODUCERS, Kind, Plan, PlannedBatch, PlannedJob, job_id, orders_by_id
+from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import Waits
 from dibs.tools.chaos.server import Outage, Server
-from dibs.tools.chaos.verdict import BROKEN, Findings, Report, judge, lines
+from dibs.tools.chaos.verdict import BROKEN, Findings, Verdict, judge, lines
 from dibs.tools.harness.event_log import Event
 from tests.waiting import until
 
@@ -29,7 +29,7 @@ class Tale:
 
     def __init__(self, **kinds: Kind) -> None:
         self._clock = itertools.count(1)
-        self.orders = {f"{RUN}.{name}": Order(kind, 0.0, "", None) for name, kind in kinds.items()}
+        self.orders = {f"{RUN}.{name}": PlannedJob(kind, 0.0, "", None) for name, kind in kinds.items()}
         self.account = Account(RUN)
         self.strikes: list[Strike] = []
 
@@ -48,7 +48,7 @@ class Tale:
         self.strikes.append(Strike("supervisor", at, frozenset({pid})))
         return at
 
-    def verdict(self, *, left: int = 0, is_whole: bool = True, **dead: str) -> Report:
+    def verdict(self, *, left: int = 0, is_whole: bool = True, **dead: str) -> Verdict:
         findings = Findings(
             plan=PLAN,
             orders=self.orders,
@@ -154,7 +154,7 @@ def test_messages_that_the_broker_still_has_are_a_fault() -> None:
 
 def test_a_process_that_ends_by_itself_is_a_fault_unless_the_broker_was_gone() -> None:
     findings = Findings(
-        plan=PLAN, orders={}, server="", dead={}, left=0, surprises=[Surprise("worker 1", 10.0, 1, "")]
+        plan=PLAN, orders={}, server="", dead={}, left=0, surprises=[UnexpectedExit("worker 1", 10.0, 1, "")]
     )
 
     alone = judge(Account(RUN), findings)
@@ -247,7 +247,7 @@ def test_faults_are_spread_over_the_time_and_come_in_order() -> None:
 
 
 def test_a_job_is_found_by_its_id_at_whichever_try_it_was_stored() -> None:
-    handover: Handover = PLAN.handovers(2)[5]
+    handover: PlannedBatch = PLAN.handovers(2)[5]
 
     name = job_id(RUN, 2, handover, 0, 3)
 

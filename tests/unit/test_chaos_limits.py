@@ -8,8 +8,8 @@ from dibs import Dibs
 from dibs.tools.chaos import probes
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.pace import Pace
-from dibs.tools.chaos.plan import KEYS, Order, Plan, orders_by_id
+from dibs.tools.chaos.pace import FaultThrottle
+from dibs.tools.chaos.plan import KEYS, Plan, PlannedJob, orders_by_id
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.verdict import Findings, judge
 from dibs.tools.harness.event_log import Event
@@ -17,7 +17,7 @@ from dibs.tools.harness.event_log import Event
 PLAN = Plan(seed=1, jobs=6000, seconds=90, limits="enforced")
 #: Each job's key and unique key.
 JOBS = {"a": (0,), "b": (0,), "c": (0,), "d": (0,), "other": (1,), "plain": (), "u": (2, 0), "v": (2, 0)}
-ORDERS = {f"r.{name}": Order("medium", 0.0, "", None, *keys) for name, keys in JOBS.items()}
+ORDERS = {f"r.{name}": PlannedJob("medium", 0.0, "", None, *keys) for name, keys in JOBS.items()}
 
 
 def run(name, start, end, last="end", pid=7):
@@ -108,7 +108,7 @@ def test_a_key_is_blocked_until_its_probe_has_ended(monkeypatch):
 
 def test_faults_wait_for_workers_and_for_limited_jobs():
     account = Account("r")
-    pace = Pace(account, ORDERS)
+    pace = FaultThrottle(account, ORDERS)
 
     assert [pace.admit(workers) for workers in (4, 2, 3, 4)] == [True, False, True, False]
     account.done |= {f"r.plain.{each}" for each in range(10)}

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
-from dibs.tools.demo.timeline import PLAIN, Timeline, text_of
-from dibs.tools.demo.verdict import Ending, judge
+from dibs.tools.demo.timeline import PLAIN, TextTimeline, text_of
+from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
 from dibs.tools.harness.table import Line, table
 
@@ -25,14 +25,14 @@ HISTORY = History(
     ),
     kill=Kill(2, 11.4),
 )
-IN_ORDER = Ending(left=0, is_tree_gone=True, is_orderly=True)
+IN_ORDER = FinalState(left=0, is_tree_gone=True, is_orderly=True)
 
 
 def draw(history: History, *, width: int = 62) -> list[str]:
-    return [text_of(line) for line in Timeline(history, width=width).lines()]
+    return [text_of(line) for line in TextTimeline(history, width=width).lines()]
 
 
-def verdict(history: History, ending: Ending = IN_ORDER) -> dict[str, Line]:
+def verdict(history: History, ending: FinalState = IN_ORDER) -> dict[str, Line]:
     return {line.name: line for line in judge(history, ending, restart_limit=0.5)}
 
 
@@ -63,7 +63,7 @@ def test_the_arrow_leads_from_the_killed_worker_to_its_neighbour_wherever_that_i
 
 
 def test_the_picture_can_do_without_box_drawing() -> None:
-    lines = [text_of(line) for line in Timeline(HISTORY, width=62, glyphs=PLAIN).lines()]
+    lines = [text_of(line) for line in TextTimeline(HISTORY, width=62, glyphs=PLAIN).lines()]
 
     assert "\n".join(lines).isascii()
     assert lines[1] == " worker 1  A=========|.....C===============================|"
@@ -71,7 +71,7 @@ def test_the_picture_can_do_without_box_drawing() -> None:
 
 @pytest.mark.parametrize("width", [60, 80, 120])
 def test_no_line_is_wider_than_the_terminal(width: int) -> None:
-    worst = Ending(left=3, is_tree_gone=False, is_orderly=False)
+    worst = FinalState(left=3, is_tree_gone=False, is_orderly=False)
 
     assert all(len(line) <= width for line in draw(HISTORY, width=width))
     assert all(len(text_of(row)) <= 80 for row in table(judge(HISTORY, IN_ORDER, restart_limit=0.5)))

@@ -14,18 +14,18 @@ from dibs.model.facts import Facts, FileFacts, ManagementFacts, PolicyFacts, Ser
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import count
 from dibs.tools.doctor.overdue import compare
-from dibs.tools.doctor.snapshot import Scene, gather
+from dibs.tools.doctor.snapshot import DoctorSnapshot, gather
 from tests.top.views import worker
 
 NOW = 1_800_000_000_000
 
 
-def scene(server: ServerFacts | None = None, **changes: object) -> Scene:
+def scene(server: ServerFacts | None = None, **changes: object) -> DoctorSnapshot:
     facts = Facts(location="amqp://h/", server="RabbitMQ 4.0.5", rabbitmq=server)
-    return msgspec.structs.replace(Scene(facts=facts, now=NOW, version="1.0"), **changes)
+    return msgspec.structs.replace(DoctorSnapshot(facts=facts, now=NOW, version="1.0"), **changes)
 
 
-def names(looked: Scene) -> list[str]:
+def names(looked: DoctorSnapshot) -> list[str]:
     return [finding.name for finding in diagnose(looked)]
 
 

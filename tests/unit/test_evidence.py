@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from dibs.tools.harness.event_log import Evidence, Pen
+from dibs.tools.harness.event_log import EventWriter, Evidence
 
 
 def test_what_was_written_is_read_once_and_in_order(tmp_path: Path) -> None:
     evidence = Evidence(tmp_path)
-    first, second = Pen(tmp_path, 1), Pen(tmp_path, 2)
+    first, second = EventWriter(tmp_path, 1), EventWriter(tmp_path, 2)
 
     first.write("start", "a", run="r1")
     second.write("told", "b", "c")
@@ -29,7 +29,7 @@ def test_what_was_written_is_read_once_and_in_order(tmp_path: Path) -> None:
 
 def test_a_half_line_at_the_end_waits_for_the_rest(tmp_path: Path) -> None:
     evidence = Evidence(tmp_path)
-    Pen(tmp_path, 1).write("told", "a")
+    EventWriter(tmp_path, 1).write("told", "a")
     (file,) = tmp_path.iterdir()
     whole = file.read_bytes()
 
@@ -42,7 +42,7 @@ def test_a_half_line_at_the_end_waits_for_the_rest(tmp_path: Path) -> None:
 
 
 def test_a_torn_line_that_is_not_the_last_one_is_no_evidence(tmp_path: Path) -> None:
-    Pen(tmp_path, 1).write("told", "a")
+    EventWriter(tmp_path, 1).write("told", "a")
     (file,) = tmp_path.iterdir()
     file.write_bytes(b'["told",1.' + file.read_bytes())
 

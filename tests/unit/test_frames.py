@@ -12,21 +12,21 @@ from dibs.ledger.job_info import Note, Progress
 from dibs.model.message import Message
 from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from dibs.worker.frames import (
-    Cancel,
+    CancelRuns,
     Finished,
     Frame,
     FrameReader,
     Keep,
     Lost,
     Overdue,
+    ProgressFrame,
     Ready,
-    Said,
+    RecycleRequest,
     Setup,
     Start,
     StartFailed,
     Stop,
     TimerStarted,
-    Worn,
     pack,
 )
 
@@ -76,10 +76,10 @@ frames = (
         TimerStarted, st.integers(0, 2**40), st.floats(0, 1e6), st.none() | st.floats(0, 1e6), st.just("failed")
     )
     | st.builds(Overdue, st.integers(0, 2**40))
-    | st.builds(Worn)
+    | st.builds(RecycleRequest)
     | st.builds(Lost, st.lists(st.integers(0, 2**40), max_size=3))
-    | st.builds(Cancel, st.lists(st.integers(0, 2**40), max_size=3))
-    | st.builds(Said, st.integers(0, 2**40), notes)
+    | st.builds(CancelRuns, st.lists(st.integers(0, 2**40), max_size=3))
+    | st.builds(ProgressFrame, st.integers(0, 2**40), notes)
 )
 
 

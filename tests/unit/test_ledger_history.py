@@ -10,7 +10,7 @@ import pytest
 
 from dibs.brokers.tables import history, schema
 from dibs.ledger.statistics import MINUTE
-from dibs.ledger.tally import Tally
+from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Run
 from tests.unit.query_plans import uses
@@ -56,7 +56,7 @@ def test_a_statement_is_served_by_its_index(connection: sqlite3.Connection, stat
 def test_a_clock_that_is_set_back_makes_nothing_negative() -> None:
     now = 100 * MINUTE
     delivery = Delivery(message=Message(body=b"", queue="a", id="1", enqueued=now), receipt=None)
-    tally = Tally()
+    tally = MinuteSums()
 
     tally.add_all([(delivery, Done(run=Run(now - 3_600_000, now - 7_200_000)))], prefix="", now=now)
 
@@ -67,7 +67,7 @@ def test_a_clock_that_is_set_back_makes_nothing_negative() -> None:
 def test_minutes_are_forgotten_after_some_hours(connection: sqlite3.Connection) -> None:
     old, new = 100 * MINUTE, 100 * MINUTE + history.KEPT + MINUTE
     for start in (old, new):
-        tally = Tally()
+        tally = MinuteSums()
         tally.add("a", "done", start, started=start, ended=start + 5, since=start - 7)
         history.set_depths(connection, dict.fromkeys(history.add(connection, tally), 0))
 
@@ -76,7 +76,7 @@ def test_minutes_are_forgotten_after_some_hours(connection: sqlite3.Connection) 
 
 def test_a_batch_adds_to_what_others_added(connection: sqlite3.Connection) -> None:
     for waited in (7, 3):
-        tally = Tally()
+        tally = MinuteSums()
         tally.add("n.a", "done", MINUTE, started=MINUTE, ended=MINUTE + 5, since=MINUTE - waited)
         history.add(connection, tally)
 

@@ -12,7 +12,7 @@ from dibs.ledger.snapshot import ExecutorInfo, WorkerInfo
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
-from dibs.metrics.tally import Tally
+from dibs.metrics.tally import OutcomeCounters
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 
@@ -32,7 +32,7 @@ def read(families: list[Family]) -> dict[str, float]:
 
 
 def counted(*outcomes: tuple[Delivery, Outcome]) -> dict[str, float]:
-    tally = Tally(["shop.add"])
+    tally = OutcomeCounters(["shop.add"])
     tally.count(outcomes)
     return read(tally.families())
 
@@ -98,7 +98,10 @@ def test_tasks_that_strangers_name_are_counted_as_one() -> None:
 
 
 def test_counting_a_job_makes_nothing_that_is_kept() -> None:
-    tally, batch = Tally(["shop.add"]), [(make(), Done(None, None, Run(10_000, 10_100))) for _ in range(100)]
+    tally, batch = (
+        OutcomeCounters(["shop.add"]),
+        [(make(), Done(None, None, Run(10_000, 10_100))) for _ in range(100)],
+    )
     tally.count(batch)
     before = sys.getallocatedblocks()
 
@@ -172,7 +175,7 @@ def test_no_job_has_waited_longer_than_its_queue_has_been_non_empty():
 
 
 def test_the_latest_finished_job_tells_how_far_a_queue_has_advanced():
-    tally, done = Tally(["shop.add"]), Done(run=Run(20_000, 21_000))
+    tally, done = OutcomeCounters(["shop.add"]), Done(run=Run(20_000, 21_000))
 
     tally.count([(make(enqueued=12_000), done), (make(None), done), (make(queue="foreign", enqueued=None), done)])
 

@@ -10,12 +10,12 @@ from typing import Any
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import of_schedules
-from dibs.metrics.tally import Tally
+from dibs.metrics.tally import OutcomeCounters
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
 GUIDE = DOCS / "production" / "monitoring.md"
 GRAFANA = DOCS / "grafana" / "dibs.json"
-FAMILIES = [*Tally([]).families(), *of_queues([]), *of_workers([]), *of_limits(None), *of_schedules([])]
+FAMILIES = [*OutcomeCounters([]).families(), *of_queues([]), *of_workers([]), *of_limits(None), *of_schedules([])]
 NAMES = {family.name for family in FAMILIES} | {"dibs_worker_ready"}
 HISTOGRAMS = {family.name for family in FAMILIES if family.kind == "histogram"}
 SERIES = (NAMES - HISTOGRAMS) | {f"{name}{suffix}" for name in HISTOGRAMS for suffix in ("_bucket", "_sum", "_count")}

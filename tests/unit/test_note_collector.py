@@ -16,9 +16,9 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import LOG_LINES
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import ExecutorWatch
-from dibs.worker.frames import Frame, Said
+from dibs.worker.frames import Frame, ProgressFrame
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.note_collector import NoteCollector
@@ -35,8 +35,8 @@ class FakeLine:
         self.sent += frames
 
     @property
-    def said(self) -> list[Said]:
-        return [frame for frame in self.sent if isinstance(frame, Said)]
+    def said(self) -> list[ProgressFrame]:
+        return [frame for frame in self.sent if isinstance(frame, ProgressFrame)]
 
 
 @pytest.fixture
@@ -44,10 +44,12 @@ def line() -> FakeLine:
     return FakeLine()
 
 
-def surround(line: FakeLine, *, number: int = 1, teller: Teller | None = None) -> tuple[ExecutorWatch, CurrentJob]:
+def surround(
+    line: FakeLine, *, number: int = 1, teller: ProgressSender | None = None
+) -> tuple[ExecutorWatch, CurrentJob]:
     """Return what surrounds a run, and what its task sees."""
     message = Message(body=b"", queue="q", id="1")
-    teller = teller or Teller(cast("SupervisorLine", line), Alarms())
+    teller = teller or ProgressSender(cast("SupervisorLine", line), Alarms())
     watch = ExecutorWatch(cast("SupervisorLine", line), teller, number, message)
     return watch, CurrentJob(message, watch)
 
@@ -63,7 +65,7 @@ def test_of_a_hundred_thousand_words_a_few_are_told_and_the_last_one_with_the_en
     took = time.monotonic() - began
 
     assert len(line.said) <= took / 0.25 + 2
-    assert line.said[-1] == Said(1, Note(Progress(7), None))
+    assert line.said[-1] == ProgressFrame(1, Note(Progress(7), None))
 
 
 def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
@@ -79,7 +81,7 @@ def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
 
 
 def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLine) -> None:
-    teller = Teller(cast("SupervisorLine", line), Alarms())
+    teller = ProgressSender(cast("SupervisorLine", line), Alarms())
     made = [surround(line, number=number, teller=teller) for number in range(4)]
 
     def speak(job: CurrentJob) -> None:
@@ -121,7 +123,7 @@ def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) ->
 
 
 def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLine) -> None:
-    teller = Teller(cast("SupervisorLine", line), Alarms())
+    teller = ProgressSender(cast("SupervisorLine", line), Alarms())
     watch, job = surround(line, teller=teller)
 
     with teller.opening:  # as another thread may hold it at that moment

@@ -11,11 +11,11 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
-from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.child import Child, ExecutorExit
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS, RedeliveryLimits
 from dibs.worker.supervisor.slots import Slots
 
-KILLED = Death(-9, 1024 * 1024)
+KILLED = ExecutorExit(-9, 1024 * 1024)
 
 
 class FakeChild:
@@ -457,13 +457,13 @@ def test_clearing_returns_all_that_is_held() -> None:
 @pytest.mark.parametrize(
     ("death", "said"),
     [
-        (Death(-11, 5 * 1024 * 1024), "signal 11 (SIGSEGV), peak memory 5 MiB"),
-        (Death(-64, 0), "signal 64 (SIGRTMAX)"),
-        (Death(3, 0), "exit status 3"),
-        (Death(0, 0), "exit status 0"),
+        (ExecutorExit(-11, 5 * 1024 * 1024), "signal 11 (SIGSEGV), peak memory 5 MiB"),
+        (ExecutorExit(-64, 0), "signal 64 (SIGRTMAX)"),
+        (ExecutorExit(3, 0), "exit status 3"),
+        (ExecutorExit(0, 0), "exit status 0"),
     ],
 )
-def test_a_death_says_its_cause(death: Death, said: str) -> None:
+def test_a_death_says_its_cause(death: ExecutorExit, said: str) -> None:
     assert said in str(death)
 
 

@@ -284,7 +284,7 @@ def test_what_is_got_is_handed_on_before_more_is_looked_for(
     consumer = broker.consume(["a"], limit=3)
     peek, looks = claims.peek, []
 
-    def count(*values: Any) -> list[claims.Glance]:
+    def count(*values: Any) -> list[claims.QueueHead]:
         looks.append(values)
         return peek(*values)
 

@@ -118,7 +118,7 @@ def test_sixteen_threads_that_send_one_by_one_meet_in_the_same_commits(world: Sq
 def test_who_is_woken_by_nobody_returns_all_the_same(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])
-    slept: list[group_commit.Handover] = []
+    slept: list[group_commit.PendingWrite] = []
     monkeypatch.setattr(
         group_commit, "_wake", slept.append
     )  # as if each were interrupted before it wakes the next one

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers.sqlite.consumer import SqliteConsumer
-from dibs.brokers.sqlite.liveness import Membership, Standing, Worker, examine
+from dibs.brokers.sqlite.liveness import Liveness, Membership, Worker, examine
 from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path, poke
 from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL
 from dibs.brokers.tables.schema import SCHEMA_VERSION
@@ -261,7 +261,7 @@ def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.Lo
     assert caplog.text.count("it created a new one") == 1
     (row,) = consumer._connection.execute("SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers")
     with examine(broker._open().store.directory, Worker(*row)) as standing:
-        assert standing is Standing.ALIVE
+        assert standing is Liveness.ALIVE
 
 
 def test_who_has_not_lived_through_a_restart_of_the_machine_is_dead(world: SqliteWorld) -> None:

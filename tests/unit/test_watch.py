@@ -20,9 +20,9 @@ from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
-from dibs.worker.frames import Frame, Worn
+from dibs.worker.frames import Frame, RecycleRequest
 from tests.threadless import no_threads
 
 ROUNDS = 60
@@ -66,7 +66,7 @@ def surround(
     message = Message(body=b"", queue="q", id="1", **fields)
     return FunctionWatch(
         cast("SupervisorLine", line),
-        Teller(cast("SupervisorLine", line), interrupter.alarms),
+        ProgressSender(cast("SupervisorLine", line), interrupter.alarms),
         number,
         message,
         interrupter,
@@ -125,7 +125,7 @@ def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(line: FakeLine,
     assert done + interrupted == ROUNDS
     assert done > 0
     assert interrupted > 0
-    assert Worn() not in line.sent
+    assert RecycleRequest() not in line.sent
 
 
 def test_on_threads_an_interrupt_hits_its_run_or_nothing(line: FakeLine, threads: Interrupter) -> None:
@@ -136,7 +136,7 @@ def test_on_threads_an_interrupt_hits_its_run_or_nothing(line: FakeLine, threads
     assert len(ends) == 3, "an interrupt came outside of a run and ended its thread"
     assert sum(map(sum, ends)) == 3 * ROUNDS
     assert sum(interrupted for _, interrupted in ends) > 0
-    assert Worn() in line.sent
+    assert RecycleRequest() in line.sent
 
 
 def race_cancels(line: FakeLine, interrupter: Interrupter, chance: random.Random, *, first: int = 0) -> list[int]:

@@ -7,21 +7,21 @@ import pytest
 from dibs.model.message import Delivery, Message
 from dibs.worker.frames import Setup
 from dibs.worker.supervisor.child import Child
-from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, Window
+from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow
 
 
-def end_jobs(window: Window, count: int, *, gap: float) -> None:
+def end_jobs(window: PrefetchWindow, count: int, *, gap: float) -> None:
     """Let so many jobs end, so many seconds apart."""
     for _ in range(count):
         window.advance(window.progress + gap)
 
 
 def test_at_first_nothing_is_held_ahead() -> None:
-    assert Window(4).size == 4
+    assert PrefetchWindow(4).size == 4
 
 
 def test_it_grows_while_jobs_are_short() -> None:
-    window = Window(1)
+    window = PrefetchWindow(1)
 
     end_jobs(window, 1000, gap=0.00002)
 
@@ -29,7 +29,7 @@ def test_it_grows_while_jobs_are_short() -> None:
 
 
 def test_jobs_that_are_told_of_together_have_the_pace_at_which_they_ended() -> None:
-    window = Window(1)
+    window = PrefetchWindow(1)
     end_jobs(window, 1000, gap=0.00002)
 
     for _ in range(20):  # a turn of the supervisor each, in which it recorded the hundred before
@@ -39,7 +39,7 @@ def test_jobs_that_are_told_of_together_have_the_pace_at_which_they_ended() -> N
 
 
 def test_a_few_short_jobs_prove_nothing() -> None:
-    window = Window(1)
+    window = PrefetchWindow(1)
 
     end_jobs(window, 7, gap=0.00002)
 
@@ -47,7 +47,7 @@ def test_a_few_short_jobs_prove_nothing() -> None:
 
 
 def test_one_long_job_ends_it() -> None:
-    window = Window(2)
+    window = PrefetchWindow(2)
     end_jobs(window, 1000, gap=0.00002)
 
     end_jobs(window, 1, gap=0.2)
@@ -56,7 +56,7 @@ def test_one_long_job_ends_it() -> None:
 
 
 def test_jobs_whose_ends_were_heard_of_late_and_together_were_not_long() -> None:
-    window = Window(2)
+    window = PrefetchWindow(2)
     end_jobs(window, 1000, gap=0.00002)
 
     window.advance(window.progress + 0.06, ends=32)
@@ -68,7 +68,7 @@ def test_jobs_whose_ends_were_heard_of_late_and_together_were_not_long() -> None
 
 
 def test_ends_that_are_heard_of_together_prove_what_each_of_them_does() -> None:
-    alone, together = Window(1), Window(1)
+    alone, together = PrefetchWindow(1), PrefetchWindow(1)
 
     for _ in range(6):
         end_jobs(alone, 32, gap=0.0002)
@@ -78,7 +78,7 @@ def test_ends_that_are_heard_of_together_prove_what_each_of_them_does() -> None:
 
 
 def test_long_and_short_in_turn_never_hold_anything_ahead() -> None:
-    window = Window(1)
+    window = PrefetchWindow(1)
 
     for _ in range(100):
         end_jobs(window, 1, gap=0.2)
@@ -89,7 +89,7 @@ def test_long_and_short_in_turn_never_hold_anything_ahead() -> None:
 
 def test_what_is_held_ahead_is_done_within_a_moment() -> None:
     for gap in (0.0001, 0.0005, 0.001, 0.002, 0.004):
-        window = Window(8)
+        window = PrefetchWindow(8)
 
         end_jobs(window, 2000, gap=gap)
 
@@ -97,7 +97,7 @@ def test_what_is_held_ahead_is_done_within_a_moment() -> None:
 
 
 def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() -> None:
-    window = Window(2)
+    window = PrefetchWindow(2)
     window.begin(100.0)
 
     assert not window.is_stale(2, 200.0)

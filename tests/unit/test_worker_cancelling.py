@@ -11,7 +11,7 @@ from dibs.worker.frames import TimerStarted
 from dibs.worker.options import TIMEOUT_PATIENCE
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.child import Child, ExecutorExit
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.watchdog import Watchdog
 
@@ -125,7 +125,7 @@ def test_what_runs_is_asked_to_end_once_however_often_it_is_named() -> None:
 def test_a_suspect_that_waits_to_run_alone_is_cancelled() -> None:
     child = FakeChild(2, "one", "two")
     cancelling, slots, client = make(child)
-    slots.bury(cast("Child", child), Death(-9, 0))
+    slots.bury(cast("Child", child), ExecutorExit(-9, 0))
     client.asked = frozenset(["two"])
 
     cancelling.sift([])
@@ -147,7 +147,7 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
     _, slots, _ = make(child)
     child.cancelled[0] = 0.0
 
-    assert slots.bury(cast("Child", child), Death(-11, 0)) == [(delivery("one"), Cancelled(Run(0, 0)))]
+    assert slots.bury(cast("Child", child), ExecutorExit(-11, 0)) == [(delivery("one"), Cancelled(Run(0, 0)))]
 
     assert slots.is_idle
 

@@ -15,7 +15,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.frames import Cancel, Frame, Setup, Start, Stop, pack
+from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
 from dibs.worker.supervisor.child import Child
 
 
@@ -120,7 +120,7 @@ def test_whoever_reads_what_is_to_end_is_called_with_the_last_word(supervisor: S
     seen: list[frozenset[int]] = []
     line.on_cancel = lambda: seen.append(line.cancelled)
 
-    supervisor.send(Cancel([1]), start(3), Cancel([1, 2]))
+    supervisor.send(CancelRuns([1]), start(3), CancelRuns([1, 2]))
     line.look()
 
     assert seen == [frozenset([1]), frozenset([1, 2])]

@@ -32,7 +32,7 @@ _LARGE_BYTES = 1024 * 1024
 _MARK_MS = 10
 
 
-class Piece(msgspec.Struct, frozen=True, kw_only=True):
+class MoveItem(msgspec.Struct, frozen=True, kw_only=True):
     """A message on its way."""
 
     message: Message
@@ -65,9 +65,9 @@ def began(mark: int) -> float:
     return mark * _MARK_MS / 1000
 
 
-def apart(pieces: Sequence[Piece]) -> Iterator[list[Piece]]:
+def apart(pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
     """Yield pieces in order, the large ones alone."""
-    batch: list[Piece] = []
+    batch: list[MoveItem] = []
     for piece in pieces:
         if len(piece.message.body) > _LARGE_BYTES:
             if batch:
@@ -89,12 +89,12 @@ class Arrivals(msgspec.Struct, frozen=True):
     is_sure: bool
 
 
-class Source(Protocol):
+class MoveSource(Protocol):
     """Where jobs are taken from. Used by one thread."""
 
     @property
     def place(self) -> str:
-        """What `Sink.is_at` recognises this very store by, however its URL is spelled."""
+        """What `MoveSink.is_at` recognises this very store by, however its URL is spelled."""
         ...
 
     @property
@@ -125,26 +125,26 @@ class Source(Protocol):
         """Return how many jobs of these queues workers have in hand; None: can't be counted."""
         ...
 
-    def doubtful(self, queues: Collection[str]) -> Generator[list[Piece]]:
+    def doubtful(self, queues: Collection[str]) -> Generator[list[MoveItem]]:
         """Yield, in batches, what movers that died had marked. Empty where marks don't outlive them."""
         ...
 
-    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
         """Yield batches of what is in that state, out of others' sight, until there is no more, or stragglers only.
 
         When it ends or is closed, what was neither let go of nor left in doubt goes back to where it was.
         """
         ...
 
-    def let_go(self, pieces: Sequence[Piece]) -> Collection[str]:
+    def let_go(self, pieces: Sequence[MoveItem]) -> Collection[str]:
         """Remove pieces for good: they are stored in the target. Returns ids of those that were cancelled here."""
         ...
 
-    def give_back(self, pieces: Sequence[Piece]) -> None:
+    def give_back(self, pieces: Sequence[MoveItem]) -> None:
         """Have pieces that can't be stored in the target be as they were, not before the present walk ends."""
         ...
 
-    def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
+    def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
         """Leave pieces to whoever moves next: nobody can tell whether they are stored in the target."""
         ...
 
@@ -153,22 +153,22 @@ class Source(Protocol):
         ...
 
 
-class Sink(Protocol):
+class MoveSink(Protocol):
     """Where jobs are brought. Used by one thread."""
 
     def is_at(self, place: str) -> bool:
-        """Tell whether this is the store that has this `Source.place`."""
+        """Tell whether this is the store that has this `MoveSource.place`."""
         ...
 
     def begin(self, mark: int) -> None:
         """Be ready to prove what comes by the move of this mark; 0: there will be no need."""
         ...
 
-    def arrived(self, pieces: Sequence[Piece]) -> Arrivals:
+    def arrived(self, pieces: Sequence[MoveItem]) -> Arrivals:
         """Return which of these doubtful pieces are stored here."""
         ...
 
-    def store(self, pieces: Sequence[Piece]) -> dict[str, str]:
+    def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Store pieces as they are: ready, delayed until they are due, or dead. Those that are here already stay.
 
         Returns why pieces can't be stored here, by id; those are not, and all others are, on disk.
@@ -178,7 +178,7 @@ class Sink(Protocol):
         """
         ...
 
-    def forget(self, pieces: Sequence[Piece]) -> None:
+    def forget(self, pieces: Sequence[MoveItem]) -> None:
         """Drop the proof that these came: the source has let go of them."""
         ...
 
@@ -191,10 +191,10 @@ class Sink(Protocol):
 class Movable(Protocol):
     """A broker that jobs can be carried from and to."""
 
-    def source(self) -> Source:
+    def source(self) -> MoveSource:
         """Return it as the source of a move."""
         ...
 
-    def sink(self) -> Sink:
+    def sink(self) -> MoveSink:
         """Return it as the target of a move."""
         ...

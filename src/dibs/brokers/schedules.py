@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Protocol
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.message import Message
-from dibs.schedules.changes import Change, Ended, Table, apply, summarize_error
-from dibs.schedules.live_workers import Crew
+from dibs.schedules.changes import Change, Table, TickEnded, apply, summarize_error
+from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.members import Member, reconcile, up_since
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record
@@ -81,43 +81,43 @@ def follow_members(table: Table, records: Iterable[Record], members: Collection[
 def tick(table: Table, jobs: Jobs, due: Sequence[Record], members: Collection[Member], now: int) -> None:
     """Decide the due ticks of these schedules, and enqueue their jobs."""
     found = jobs.find_jobs([job_id for record in due for job_id in record.unfinished()])
-    crew = Crew(members)
+    crew = LiveWorkers(members)
     for record in due:
         name = record.name
         for job_id in record.unfinished():  # cancelled, purged, or run by an older version
-            if ended := ending_of(name, found[job_id]) if job_id in found else Ended(name, job_id, "gone", now):
+            if ended := ending_of(name, found[job_id]) if job_id in found else TickEnded(name, job_id, "gone", now):
                 apply(table, ended)
             elif _is_stranded(found[job_id], record.definition, crew):
                 apply(table, release(name, job_id, found[job_id].queue))
         advance = decide(table.get(name) or record, crew, now=now, up_since=up_since(record, members, now))
         for job in apply(table, advance):
             if (stored_id := jobs.enqueue(job)) is None:
-                apply(table, Ended(name, job.id, "skipped", now))
+                apply(table, TickEnded(name, job.id, "skipped", now))
             elif stored_id != job.id and (current := table.get(name)):
                 table[name] = current.with_tick(job.id, other_id=stored_id)
     log_standstills({record.name: record for record in due}, table)
 
 
-def _is_stranded(job: JobInfo, definition: Definition, crew: Crew) -> bool:
+def _is_stranded(job: JobInfo, definition: Definition, crew: LiveWorkers) -> bool:
     if definition.overlap or job.status == "running":  # a worker that is stopping has left the crew
         return False
     return crew.is_stranded(crew.follow(definition), queue=job.queue, task=job.task)
 
 
-def release(name: str, job_id: str, queue: str) -> Ended:
+def release(name: str, job_id: str, queue: str) -> TickEnded:
     """Log a stranded job, and return the change after which it holds no tick back. It stays in its queue."""
     text = "no worker can run a schedule's job, so later ticks do not wait for it schedule=%r job=%r queue=%r"
     _log().warning(text, name, job_id, queue)
-    return Ended(name, job_id, "gone", 0)
+    return TickEnded(name, job_id, "gone", 0)
 
 
-def ending_of(name: str, job: JobInfo) -> Ended | None:
+def ending_of(name: str, job: JobInfo) -> TickEnded | None:
     """Return the change for a schedule's job if that has ended."""
     match job.status:
         case "done" | "cancelled":
-            return Ended(name, job.id, job.status, job.ended or 0)
+            return TickEnded(name, job.id, job.status, job.ended or 0)
         case "dead":
-            return Ended(name, job.id, "dead", job.ended or 0, summarize_error(job.reason, job.error))
+            return TickEnded(name, job.id, "dead", job.ended or 0, summarize_error(job.reason, job.error))
         case _:
             return None
 

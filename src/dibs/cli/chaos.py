@@ -92,7 +92,7 @@ def run(options: argparse.Namespace) -> int:
     import random  # noqa: PLC0415
 
     from dibs.tools.chaos.plan import Plan  # noqa: PLC0415
-    from dibs.tools.chaos.scenario import Options, run_chaos  # noqa: PLC0415
+    from dibs.tools.chaos.scenario import ChaosOptions, run_chaos  # noqa: PLC0415
 
     plan = Plan(
         seed=random.randrange(10**6) if options.seed is None else options.seed,
@@ -102,7 +102,7 @@ def run(options: argparse.Namespace) -> int:
         limits=options.limits,
     )
     return run_chaos(
-        Options(
+        ChaosOptions(
             plan=plan,
             url=options.url,
             kill_broker=options.kill_broker,

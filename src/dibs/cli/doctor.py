@@ -15,7 +15,7 @@ from dibs.version import VERSION
 if TYPE_CHECKING:
     from dibs.app import Dibs
     from dibs.tools.doctor.finding import Finding
-    from dibs.tools.doctor.snapshot import Scene
+    from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: The exit code where a problem was found.
 _SICK = 9
@@ -143,7 +143,7 @@ def run(options: argparse.Namespace) -> int:
     return _SICK if any(finding.severity == "problem" for finding in findings) else 0
 
 
-def _examine(options: argparse.Namespace) -> Scene:
+def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     """Gather all that is to be known, through a broker that may make nothing."""
     import logging  # noqa: PLC0415
 
@@ -191,7 +191,7 @@ def _queues(app: Dibs, names: list[str]) -> list[Any]:
     return list(({check_queue_name(name): Queue(name=name) for name in names} | known).values())
 
 
-def _as_json(scene: Scene, findings: list[Finding]) -> dict[str, Any]:
+def _as_json(scene: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
     import msgspec  # noqa: PLC0415
 
     return {
@@ -202,7 +202,7 @@ def _as_json(scene: Scene, findings: list[Finding]) -> dict[str, Any]:
     }
 
 
-def _show(scene: Scene, findings: list[Finding]) -> None:
+def _show(scene: DoctorSnapshot, findings: list[Finding]) -> None:
     print(f"{scene.facts.location}  {scene.facts.server}")
     for left_out in scene.facts.not_asked:
         print(f"not checked: {visible(left_out)}")

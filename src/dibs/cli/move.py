@@ -18,10 +18,10 @@ from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
     from dibs.brokers.contract import Broker, Queue
-    from dibs.brokers.move_contract import Piece
+    from dibs.brokers.move_contract import MoveItem
     from dibs.tools.harness.screen import Screen
     from dibs.tools.move.mover import Mover
-    from dibs.tools.move.tally import Tally
+    from dibs.tools.move.tally import MoveCounts
 
 #: Seconds that handing a batch over may take.
 _PATIENCE = 30.0
@@ -209,7 +209,7 @@ def _stopping(mover: Mover) -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def _tell_doubt(pieces: Sequence[Piece]) -> None:
+def _tell_doubt(pieces: Sequence[MoveItem]) -> None:
     """Name those that are sent though they may have been sent before: at once, as this may be killed too."""
     for piece in pieces:
         print(visible(f"possibly twice: {piece.id} in queue {piece.message.queue}"), file=sys.stderr)
@@ -260,7 +260,7 @@ def _report(
         print("dibs: The move is incomplete. Run the same command again to continue.", file=sys.stderr)
 
 
-def _remarks(origin: Broker, tally: Tally, running: dict[str, int | None]) -> Iterator[str]:
+def _remarks(origin: Broker, tally: MoveCounts, running: dict[str, int | None]) -> Iterator[str]:
     count = sum(each or 0 for each in running.values())
     if count:
         yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
@@ -285,7 +285,7 @@ class _Bar:
         #: About how many there are.
         self.total = 0
 
-    def show(self, tally: Tally) -> None:
+    def show(self, tally: MoveCounts) -> None:
         """Draw it, not too often."""
         now = time.monotonic()
         if now - self._shown < _EVERY:

@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Iterable
 
 from dibs.limit import Limit, Unique
-from dibs.schedules.catalog import Catalog, Selection, TaskEntry
+from dibs.schedules.catalog import Catalog, DerivedOptions, TaskEntry
 from dibs.task import AnyTask
 
 
@@ -29,7 +29,7 @@ def _describe(task: AnyTask) -> TaskEntry:
     )
 
 
-def selection_of(task: AnyTask) -> Selection:
+def selection_of(task: AnyTask) -> DerivedOptions:
     """Return what the task derives from a call's arguments."""
     tags, unique, limit = task._selections  # noqa: SLF001
     by_unique = by_limit = ""
@@ -38,7 +38,7 @@ def selection_of(task: AnyTask) -> Selection:
         by_unique = _digest(task, "", option._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
-    return Selection(tuple(sorted(map(str, tags))), by_unique, by_limit)
+    return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit)
 
 
 def _digest(task: AnyTask, name: str, selected: tuple[object, ...] | None) -> str:

@@ -13,7 +13,7 @@ from dibs.errors import BadArguments, BadOption, BadTask, BrokerError
 from dibs.functions.function import Unreadable
 from dibs.ledger.job_info import JobInfo
 from dibs.model.message import Message, now_ms
-from dibs.schedules.changes import Ended, summarize_error
+from dibs.schedules.changes import TickEnded, summarize_error
 from dibs.schedules.info import ScheduleInfo, TickInfo
 from dibs.schedules.records import Record, Tick, to_moment
 from dibs.schedules.status import status_of
@@ -42,7 +42,7 @@ def _refresh(record: Record, jobs: Mapping[str, JobInfo], *, is_exact: bool) -> 
             record = record.with_tick(job_id, status="skipped")
         elif job:
             error = summarize_error(None, job.error) if job.error or job.attempt > 1 else None
-            unfinished = Ended(name, job_id, "running" if job.status == "running" else "waiting", 0, error)
+            unfinished = TickEnded(name, job_id, "running" if job.status == "running" else "waiting", 0, error)
             record = (ending_of(name, job) or unfinished).change(record) or record
         elif is_exact and job_id in record.unfinished():
             record = record.with_tick(job_id, status="gone")

@@ -19,7 +19,7 @@ from dibs.model.names import check_name
 from dibs.model.options import Options
 from dibs.schedules import changes
 from dibs.schedules.catalog import Catalog, Origin, follow, pack_catalog, with_origin
-from dibs.schedules.changes import Change, Ended, Pause, Put, Ran, Remove, Restore, amend
+from dibs.schedules.changes import Change, Put, Ran, Remove, Restore, SetPaused, TickEnded, amend
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.members import pack
 from dibs.schedules.records import CALL_BYTES, NAME_BYTES, Definition, Record, time_after, times_of
@@ -87,11 +87,11 @@ class Schedules:
 
     def pause(self, name: str) -> None:
         """Stop a schedule's ticks until `resume`, also over deployments. Raises `UnknownSchedule`."""
-        self._change(Pause(_check_name(name), is_paused=True, at=now_ms()))
+        self._change(SetPaused(_check_name(name), is_paused=True, at=now_ms()))
 
     def resume(self, name: str) -> None:
         """Continue with the next tick; those during the pause never run. Raises `UnknownSchedule`."""
-        self._change(Pause(_check_name(name), is_paused=False, at=now_ms()))
+        self._change(SetPaused(_check_name(name), is_paused=False, at=now_ms()))
 
     def run(self, name: str) -> Job[Any]:
         """Enqueue a job of the schedule now, with an ordinary id. Raises `UnknownSchedule`.
@@ -110,7 +110,7 @@ class Schedules:
         message = definition.make_job(new_id(now), tick=now, distance=distance, now=now)
         self._change(Ran(name, message.id, now))  # first, so that its end finds it in the history
         if merged := self._app.broker.send([message]):
-            self._change(Ended(name, message.id, "skipped", now))
+            self._change(TickEnded(name, message.id, "skipped", now))
             message = replace(message, id=merged[message.id])
         return Job.of([message], self._app, is_ours=True)[0]
 

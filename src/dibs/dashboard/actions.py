@@ -60,7 +60,7 @@ class Form(NamedTuple):
         return int(value)
 
 
-class Question(NamedTuple):
+class Confirmation(NamedTuple):
     """What is asked before something is done."""
 
     text: str
@@ -80,7 +80,7 @@ class Action(NamedTuple):
     #: What is said afterwards: of one, of none, of many.
     said: str
     #: What is asked before; None: nothing.
-    question: Callable[[DataSource, Form], Question] | None = None
+    question: Callable[[DataSource, Form], Confirmation] | None = None
     #: The word on the button that does it.
     verb: str = ""
     #: The field for the rest of the button's value.
@@ -104,16 +104,16 @@ def _by_name(change: Callable[[DataSource, str], object], said: str, question: s
         change(source, form.one("name"))
         return 1
 
-    def ask(_: DataSource, form: Form) -> Question:
-        return Question(question.format(form.one("name")))
+    def ask(_: DataSource, form: Form) -> Confirmation:
+        return Confirmation(question.format(form.one("name")))
 
     return Action(act, said, ask if question else None, verb, subject="name")
 
 
-def _ask_limit(source: DataSource, form: Form) -> Question:
+def _ask_limit(source: DataSource, form: Form) -> Confirmation:
     name = form.one("name")
     numbers = {each.name: each.allowed for each in source.limits.get().limits if each.kind == "limit"}
-    return Question(
+    return Confirmation(
         f"Change limit {name}?",
         warning="The number applies to all workers at once, and survives deployments until you reset it.",
         number=("Jobs at a time, per key", numbers.get(name, 1)),
@@ -125,10 +125,10 @@ def _set_limit(source: DataSource, form: Form) -> int:
     return running
 
 
-def _ask_cancel(_: DataSource, form: Form) -> Question:
+def _ask_cancel(_: DataSource, form: Form) -> Confirmation:
     # Also for a waiting job: it may start before the answer.
     warning = "If the job is running, other jobs of its executor may be restarted."
-    return Question(f"Cancel job {form.one('id')}?", warning=warning)
+    return Confirmation(f"Cancel job {form.one('id')}?", warning=warning)
 
 
 def _cancel(source: DataSource, form: Form) -> int:
@@ -205,11 +205,11 @@ def _queues(source: DataSource, form: Form) -> list[str]:
     return [named] if named else [queue.name for queue in source.board().queues if queue.dead]
 
 
-def _ticked(verb: str) -> Callable[[DataSource, Form], Question]:
-    def ask(source: DataSource, form: Form) -> Question:
+def _ticked(verb: str) -> Callable[[DataSource, Form], Confirmation]:
+    def ask(source: DataSource, form: Form) -> Confirmation:
         letters = form.letters()
         text = f"{verb} {_letters(sum(map(len, letters.values())))}?"
-        return Question(text, warning=source.describe_namespaces(letters))
+        return Confirmation(text, warning=source.describe_namespaces(letters))
 
     return ask
 
@@ -218,8 +218,8 @@ def _letters(count: int) -> str:
     return f"{count:,} dead letter{'s' if count != 1 else ''}"
 
 
-def _all_fitting(verb: str) -> Callable[[DataSource, Form], Question]:
-    def ask(source: DataSource, form: Form) -> Question:
+def _all_fitting(verb: str) -> Callable[[DataSource, Form], Confirmation]:
+    def ask(source: DataSource, form: Form) -> Confirmation:
         asked = now_ms()
         letters = _fitting(source, form, asked)
         count = sum(map(len, letters.values()))
@@ -227,7 +227,7 @@ def _all_fitting(verb: str) -> Callable[[DataSource, Form], Question]:
         parts = [f"of queue {queue}" if queue else "of all queues"]
         parts += [f"{words} {form.optional(name)}" for name, words in _FILTER_WORDS.items() if form.optional(name)]
         text = f"{verb} {_letters(count)} {', '.join(parts)}?"
-        return Question(text, {"asked": asked, "count": count}, source.describe_namespaces(letters))
+        return Confirmation(text, {"asked": asked, "count": count}, source.describe_namespaces(letters))
 
     return ask
 
@@ -239,7 +239,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "purge": Action(
             lambda source, form: source.purge(form.one("queue")),
             "{n} waiting jobs deleted.",
-            lambda _, form: Question(f"Delete all waiting jobs in queue {form.one('queue')} permanently?"),
+            lambda _, form: Confirmation(f"Delete all waiting jobs in queue {form.one('queue')} permanently?"),
             "Delete jobs",
         ),
         "cancel": Action(

@@ -83,7 +83,7 @@ class Cookies:
         )
 
 
-class Gate:
+class AuthMiddleware:
     """ASGI middleware around all of the site."""
 
     def __init__(self, app: ASGIApp, *, access: Access, cookies: Cookies, is_local: bool, refuse: Refuse) -> None:

@@ -28,7 +28,7 @@ class Part(NamedTuple):
     run: RunInfo | None
 
 
-class Lifeline(NamedTuple):
+class JobTimeline(NamedTuple):
     """All of it."""
 
     parts: list[Part]
@@ -36,7 +36,7 @@ class Lifeline(NamedTuple):
     is_stretched: bool
 
 
-def draw(job: JobInfo, now: int) -> Lifeline:
+def draw(job: JobInfo, now: int) -> JobTimeline:
     """Return the parts of a job's life up to now; none where nobody knows when it began."""
     raw: list[tuple[str, int, int | None, RunInfo | None]] = []
     at = job.enqueued
@@ -68,7 +68,7 @@ def _rest(job: JobInfo, at: int | None, now: int, has_run: bool) -> list[tuple[s
             return []
 
 
-def _measure(raw: list[tuple[str, int, int | None, RunInfo | None]], now: int) -> Lifeline:
+def _measure(raw: list[tuple[str, int, int | None, RunInfo | None]], now: int) -> JobTimeline:
     took = [max((now if ended is None else ended) - started, 0) for _, started, ended, _ in raw]
     total = sum(took) or 1
     shares = [length / total * 100 for length in took]
@@ -82,4 +82,4 @@ def _measure(raw: list[tuple[str, int, int | None, RunInfo | None]], now: int) -
     for (kind, started, ended, run), length, width in zip(raw, took, widths, strict=True):
         parts.append(Part(kind, started, ended, length, round(left, 3), round(width, 3), width >= _TOLD, run))
         left += width
-    return Lifeline(parts, any(share < least for share in shares))
+    return JobTimeline(parts, any(share < least for share in shares))

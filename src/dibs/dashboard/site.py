@@ -19,8 +19,8 @@ from starlette.staticfiles import StaticFiles
 
 from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
-from dibs.dashboard.actions import ACTIONS, Form, Question, said
-from dibs.dashboard.auth_middleware import Cookies, Gate
+from dibs.dashboard.actions import ACTIONS, Confirmation, Form, said
+from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import DataSource
@@ -88,7 +88,9 @@ class Site:
                 Route("/logout", self._log_out, methods=["POST"]),
                 Mount("/static", static),
             ],
-            middleware=[Middleware(Gate, access=access, cookies=cookies, is_local=is_local, refuse=self._refuse)],
+            middleware=[
+                Middleware(AuthMiddleware, access=access, cookies=cookies, is_local=is_local, refuse=self._refuse)
+            ],
             exception_handlers={
                 HTTPException: self._on_http_error,
                 DibsError: self._on_dibs_error,
@@ -192,7 +194,7 @@ class Site:
         more = urlencode({"did": name, "n": count})
         return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{more}", 303)
 
-    def _ask(self, request: Request, form: Form, question: Question, verb: str) -> Response:
+    def _ask(self, request: Request, form: Form, question: Confirmation, verb: str) -> Response:
         """Return the page that asks whether somebody is sure."""
         kept = [(name, value) for name, values in form.fields.items() for value in values if name != "token"]
         html = self._renderer.message(

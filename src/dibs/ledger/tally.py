@@ -28,7 +28,7 @@ class Sums(msgspec.Struct, gc=False):
     longest: int = 0
 
 
-class Tally:
+class MinuteSums:
     """What a batch comes to."""
 
     def __init__(self) -> None:

@@ -64,7 +64,7 @@ class _Series:
         self.ready_since = 0
 
 
-class Tally:
+class OutcomeCounters:
     """Counts outcomes."""
 
     def __init__(self, tasks: Collection[str]) -> None:

@@ -22,7 +22,7 @@ class FileFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_usable: bool
 
 
-class Lodger(msgspec.Struct, frozen=True, kw_only=True):
+class WorkerRow(msgspec.Struct, frozen=True, kw_only=True):
     """A worker's row in an SQLite database."""
 
     id: int
@@ -70,7 +70,7 @@ class StoreFacts(msgspec.Struct, frozen=True, kw_only=True):
     files: list[FileFacts] = []
     run_directory: str
     has_run_directory: bool = True
-    workers: list[Lodger] = []
+    workers: list[WorkerRow] = []
     #: Rows of jobs with an invalid state.
     strange_rows: int = 0
     #: Other programs' tables in the same file.

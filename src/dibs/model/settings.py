@@ -25,7 +25,7 @@ _LEAST_BYTES = 1_000_000
 _VHOST_BYTES = 255
 
 
-class Keeping(msgspec.Struct, frozen=True, kw_only=True):
+class Retention(msgspec.Struct, frozen=True, kw_only=True):
     """The retention limits of the ledger on RabbitMQ."""
 
     #: As RabbitMQ writes it: "7D".
@@ -46,14 +46,14 @@ def check(address: Address) -> None:
             raise
 
 
-def keeping(address: Address) -> Keeping | None:
+def keeping(address: Address) -> Retention | None:
     """Return the ledger's retention limits, or None with `ledger=off`. An invalid option raises `BadURL`."""
     state, age, size = (address.options.get(name) for name in ("ledger", "ledger_age", "ledger_bytes"))
     if state not in {None, "off"}:
         raise BadURL(f"{address.masked}: ledger={state} is unknown. Write ledger=off, or omit the option.")
     if state == "off":
         return None
-    kept = Keeping()
+    kept = Retention()
     if age is not None:
         found = re.fullmatch(r"([1-9][0-9]{0,5})([dhms])", age)
         if found is None:

@@ -22,7 +22,7 @@ from dibs.schedules.records import Definition
 _KEY, _TAG = "key", "tag="
 
 
-class Selection(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """What a task derives from the arguments of a call."""
 
     tags: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: In ms.
     expires: int | None = None
     is_private: bool = False
-    selection: Selection = Selection()
+    selection: DerivedOptions = DerivedOptions()
     limit_name: str = ""
     skips: bool = False
 
@@ -61,7 +61,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     #: See `Prepared._own`.
     own: tuple[str, ...] = ()
     #: The selection that gave the stored keys and tags.
-    selection: Selection = Selection()
+    selection: DerivedOptions = DerivedOptions()
 
 
 def pack_catalog(catalog: Catalog) -> bytes:

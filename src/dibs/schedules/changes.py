@@ -91,7 +91,7 @@ class Remove(_Change, frozen=True, tag="remove"):
             raise declared_error(self.name)
 
 
-class Pause(_Change, frozen=True, tag="pause"):
+class SetPaused(_Change, frozen=True, tag="pause"):
     """Pause or resume a schedule."""
 
     is_paused: bool
@@ -163,7 +163,7 @@ class Ran(_Change, frozen=True, tag="ran"):
         return record and _revise(record, ticks=_trim((*record.ticks, Tick(self.at, "waiting", self.job_id))))
 
 
-class Ended(_Change, frozen=True, tag="ended"):
+class TickEnded(_Change, frozen=True, tag="ended"):
     """A job of the schedule has ended."""
 
     job_id: str
@@ -187,7 +187,7 @@ class Ended(_Change, frozen=True, tag="ended"):
         return replace(record, job_error=self.error or record.job_error)
 
 
-Change = Put | Restore | Remove | Pause | Sleep | Advance | Ran | Ended
+Change = Put | Restore | Remove | SetPaused | Sleep | Advance | Ran | TickEnded
 
 
 def apply(table: Table, change: Change) -> list[Message]:

@@ -10,7 +10,7 @@ from dibs.schedules.members import Member
 from dibs.schedules.records import Definition
 
 
-class Crew:
+class LiveWorkers:
     """The workers of one moment. A worker without a catalog may have any task, and one without queues any queue."""
 
     def __init__(self, members: Iterable[Member]) -> None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.schedules.changes import Advance
-from dibs.schedules.live_workers import Crew
+from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.records import Position, Record, Tick, time_after
 from dibs.schedules.rules import Cron, Every
 
@@ -20,7 +20,7 @@ _GRACE = 60_000
 _RETRY = 60_000
 
 
-def decide(record: Record, crew: Crew, *, now: int, up_since: int) -> Advance:
+def decide(record: Record, crew: LiveWorkers, *, now: int, up_since: int) -> Advance:
     """Plan the ticks with the task's present options, and note if no worker can run their jobs."""
     definition, advance = crew.follow(record.definition), plan(record, now=now, up_since=up_since)
     obstacle = crew.find_obstacle(definition) if advance.ticks or advance.dropped else record.obstacle

@@ -19,7 +19,7 @@ from dibs.brokers.memory.store import Store, Waiter
 from dibs.errors import ResultPending
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Released
-from dibs.testing.transactions import Transactions
+from dibs.testing.transactions import WatchedConnections
 
 #: Seconds that a wait for a result gives another thread to start the job.
 _PATIENCE = 5.0
@@ -29,7 +29,7 @@ class Observer(Protocol):
     """The part of the sandbox's worker that a broker calls."""
 
     is_eager: bool
-    transactions: Transactions
+    transactions: WatchedConnections
 
     def on_send(self, entries: Sequence[Entry]) -> None:
         """Handle an enqueue that created these jobs."""

@@ -17,7 +17,7 @@ from dibs.brokers.sqlite import caller_transaction
 Action = Callable[[], object]
 
 
-class Transactions:
+class WatchedConnections:
     """The connections that were given to `enqueue_in`. Thread-safe."""
 
     def __init__(self) -> None:

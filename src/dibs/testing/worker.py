@@ -22,7 +22,7 @@ from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
 from dibs.testing.broker import RecordingStore, SandboxBroker
 from dibs.testing.rebookings import Rebookings
-from dibs.testing.transactions import Transactions
+from dibs.testing.transactions import WatchedConnections
 
 #: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.
 _TURN = 1.0
@@ -37,7 +37,7 @@ class InlineWorker:
 
     def __init__(self, *, is_eager: bool) -> None:
         self.is_eager = is_eager
-        self.transactions = Transactions()
+        self.transactions = WatchedConnections()
         self._rebookings = Rebookings()
         self.brokers: dict[Dibs, SandboxBroker] = {}
         #: All jobs, oldest first.

@@ -18,7 +18,7 @@ from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 
-#: From the supervisor, behind a `Cancel`: there is something to read. Where nobody waits for it, it is ignored, so
+#: From the supervisor, behind a `CancelRuns`: there is something to read. Where nobody waits for it, it is ignored, so
 #: a stray one harms nothing.
 WAKING = signal.SIGURG
 _LENGTH = struct.Struct(">I")
@@ -118,7 +118,7 @@ class Overdue(msgspec.Struct, frozen=True, tag=8, array_like=True):
     number: int
 
 
-class Worn(msgspec.Struct, frozen=True, tag=9, array_like=True):
+class RecycleRequest(msgspec.Struct, frozen=True, tag=9, array_like=True):
     """From an executor: a thread of it was interrupted, so another one is to take its place."""
 
 
@@ -128,13 +128,13 @@ class Lost(msgspec.Struct, frozen=True, tag=10, array_like=True):
     numbers: list[int]
 
 
-class Cancel(msgspec.Struct, frozen=True, tag=11, array_like=True):
+class CancelRuns(msgspec.Struct, frozen=True, tag=11, array_like=True):
     """To an executor: which of its runs are to be ended, as of now."""
 
     numbers: list[int]
 
 
-class Said(msgspec.Struct, frozen=True, tag=12, array_like=True):
+class ProgressFrame(msgspec.Struct, frozen=True, tag=12, array_like=True):
     """From an executor: what a run says of itself."""
 
     number: int
@@ -172,10 +172,10 @@ Frame = (
     | Finished
     | TimerStarted
     | Overdue
-    | Worn
+    | RecycleRequest
     | Lost
-    | Cancel
-    | Said
+    | CancelRuns
+    | ProgressFrame
     | Warned
     | OverMemory
     | Lingering

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from dibs.text.logformat import one_line
 
 
-class Member(NamedTuple):
+class GroupProcess(NamedTuple):
     """A process of a process group."""
 
     program: str
@@ -23,13 +23,13 @@ class Member(NamedTuple):
 
 
 def ticks_since_boot() -> int:
-    """Return the `Member.started` of a process that starts now."""
+    """Return the `GroupProcess.started` of a process that starts now."""
     if sys.platform != "linux":
         return 0
     return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
 
 
-def find_group(leader: int) -> dict[int, Member]:
+def find_group(leader: int) -> dict[int, GroupProcess]:
     """Return the other living processes in a process group, by pid. Empty without /proc."""
     found = {}
     with suppress(OSError):
@@ -38,7 +38,7 @@ def find_group(leader: int) -> dict[int, Member]:
                 if pid != leader and os.getpgid(pid) == leader:
                     head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(") ")
                     if (fields := tail.split()) and fields[0] != "Z":
-                        found[pid] = Member(one_line(head.partition("(")[2]), int(fields[1]), int(fields[19]))
+                        found[pid] = GroupProcess(one_line(head.partition("(")[2]), int(fields[1]), int(fields[19]))
     return found
 
 

@@ -20,7 +20,7 @@ from dibs.errors import UnknownQueue
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE
-from dibs.ledger.tally import Tally
+from dibs.ledger.tally import MinuteSums
 from dibs.model.headers import SCHEDULE
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome
@@ -69,7 +69,7 @@ class Store:
         self.schedules: dict[str, Record] = {}
         self.schedulers: dict[object, members.Member] = {}
         self.numbers = itertools.count()
-        self.tally = Tally()
+        self.tally = MinuteSums()
         #: Reentrant: a signal handler or finalizer may enqueue at any moment. Loops over jobs therefore use copies.
         self._lock = threading.RLock()
         self._is_open = False

@@ -38,7 +38,7 @@ from dibs.process.closing import close_with
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters
+    from dibs.brokers.rabbitmq.admin.deadletters import DeadQueue
     from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
     from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
     from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer
@@ -65,7 +65,7 @@ class RabbitBroker:
         self._may_declare = may_declare
         keeping = settings.keeping(address)
         self._has_ledger = keeping is not None
-        self._streams = Streams(self._names, keeping or settings.Keeping(), may_declare=may_declare)
+        self._streams = Streams(self._names, keeping or settings.Retention(), may_declare=may_declare)
         self._control = ControlState(self._streams, lambda: None)
         self._following: asyncio.Task[None] | None = None
         self._schedules: RabbitSchedules | None = None
@@ -405,15 +405,15 @@ class RabbitBroker:
         if producer is not None and os.getpid() == self._pid:
             producer.flush_ledger()
 
-    def _dead_letters(self, queue: str) -> DeadLetters:
-        from dibs.brokers.rabbitmq.admin.deadletters import DeadLetters  # noqa: PLC0415
+    def _dead_letters(self, queue: str) -> DeadQueue:
+        from dibs.brokers.rabbitmq.admin.deadletters import DeadQueue  # noqa: PLC0415
         from dibs.brokers.rabbitmq.admin.deadscan import DeadScan  # noqa: PLC0415
 
         scan = partial(
             DeadScan, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout
         )
         control = self._control if self._has_ledger else None
-        return DeadLetters(scan, self._names, self._producer, self._record, control, self._timeout)
+        return DeadQueue(scan, self._names, self._producer, self._record, control, self._timeout)
 
     def _record(self, entry: Entry) -> None:
         """Write an entry to the ledger, without waiting."""

@@ -15,10 +15,10 @@ from dibs.brokers.sqlite import caller_transaction, cancels, counts, diagnostics
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
 from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
-from dibs.brokers.sqlite.engine import Opened
+from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.gate.report import SqliteGate
-from dibs.brokers.sqlite.group_commit import ADD_QUEUE, Handover
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE, PendingWrite
 from dibs.brokers.sqlite.ledger import SqliteLedger
 from dibs.brokers.sqlite.liveness import CLAIM_BITS
 from dibs.brokers.sqlite.moving import SqliteSink, SqliteSource
@@ -93,7 +93,7 @@ class SqliteBroker:
         self._may_create = may_create
         self._may_share = address.options.get("share") == "1"
         self._is_unsafe = address.options.get("unsafe_fs") == "1"
-        self._opened: Opened | None = None
+        self._opened: SqliteEngine | None = None
         self._is_path_checked = False
         #: For the jobs that are stored without the store.
         self._space = Space(Path(os.path.realpath(self._path)))
@@ -117,7 +117,7 @@ class SqliteBroker:
         names = [queue.name for queue in queues]
         self._ownership.add(names)
         if self._is_interrupted():
-            self._send_aside(Handover((), {self._prefix + name for name in names}, 0))
+            self._send_aside(PendingWrite((), {self._prefix + name for name in names}, 0))
             return
         opened = self._open()
         if opened.store.lending.acquire(timeout=PATIENCE):
@@ -328,7 +328,7 @@ class SqliteBroker:
         opened = self._opened
         return any(map(is_held, list(self._opening.values()))) if opened is None else opened.is_held()
 
-    def _send_aside(self, handover: Handover) -> None:
+    def _send_aside(self, handover: PendingWrite) -> None:
         """Store jobs without the locks of the interrupted call. Idle workers notice them within a second."""
         self._space.admit_aside(handover.size)
         caller_transaction.store_aside(handover, self._check_path(), timeout=self._timeout, may_share=self._may_share)
@@ -339,7 +339,7 @@ class SqliteBroker:
         self._is_path_checked = True
         return path
 
-    def _open(self) -> Opened:
+    def _open(self) -> SqliteEngine:
         """Return what this process has opened, opening it first where need be."""
         opened = self._opened
         if opened is not None and opened.is_usable():
@@ -355,7 +355,7 @@ class SqliteBroker:
                     may_share=self._may_share,
                     is_checked=not self._is_unsafe,
                 )
-                opened = self._opened = Opened(store, timeout=self._timeout)
+                opened = self._opened = SqliteEngine(store, timeout=self._timeout)
             return opened
 
     def _dead_letters(self, queue: str) -> DeadLetters:
@@ -377,10 +377,10 @@ class SqliteBroker:
                 raise UnknownQueue(f"There is no queue {queue!r} in {self._path}. {advice}")
         return stored
 
-    def _to_handover(self, messages: Sequence[Message]) -> Handover:
+    def _to_handover(self, messages: Sequence[Message]) -> PendingWrite:
         size = sum([256 + len(message.body) for message in messages])
         if (new := rows.to_new(messages, self._prefix)) is not None:
-            return Handover(messages, {queue for (queue, *_), _ in new}, size, new=new)
+            return PendingWrite(messages, {queue for (queue, *_), _ in new}, size, new=new)
         for message in messages:
             if len(message.body) > _BODY_BYTES:
                 raise MessageTooLarge(
@@ -388,4 +388,6 @@ class SqliteBroker:
                     "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
         queues = {self._prefix + message.queue for message in messages}
-        return Handover(messages, queues, size, others=[rows.to_row(message, self._prefix) for message in messages])
+        return PendingWrite(
+            messages, queues, size, others=[rows.to_row(message, self._prefix) for message in messages]
+        )

@@ -14,7 +14,7 @@ from typing import Any
 
 from dibs.brokers.sqlite.deadlocks import file_of
 from dibs.brokers.sqlite.errors import Busy, translated
-from dibs.brokers.sqlite.group_commit import ADD_QUEUE, Handover, insert, outcome_of
+from dibs.brokers.sqlite.group_commit import ADD_QUEUE, PendingWrite, insert, outcome_of
 from dibs.brokers.sqlite.savepoints import keep_open
 from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
@@ -52,7 +52,7 @@ def default_text(connection: sqlite3.Connection) -> Iterator[None]:
         connection.text_factory = factory
 
 
-def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, may_share: bool) -> None:
+def store_in(connection: sqlite3.Connection, handover: PendingWrite, path: Path, *, may_share: bool) -> None:
     """Insert jobs in the connection's transaction. See `SqliteBroker.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
@@ -77,7 +77,7 @@ def store_in(connection: sqlite3.Connection, handover: Handover, path: Path, *, 
             raise
 
 
-def store_aside(handover: Handover, path: Path, *, timeout: float, may_share: bool) -> None:
+def store_aside(handover: PendingWrite, path: Path, *, timeout: float, may_share: bool) -> None:
     """Commit jobs on a new connection, for a thread that was interrupted while it held the store's locks."""
     try:
         with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:

@@ -21,7 +21,7 @@ from dibs.brokers.tables import history, pruning
 from dibs.brokers.tables.queries import DUE
 from dibs.brokers.tables.schema import SCHEMA_VERSION, insert_into
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, Note, body_note
-from dibs.ledger.tally import Tally
+from dibs.ledger.tally import MinuteSums
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
@@ -149,7 +149,7 @@ class Recorded(NamedTuple):
     has_private: bool
 
 
-class Glance(NamedTuple):
+class QueueHead(NamedTuple):
     """What is to be had from one queue."""
 
     queue: str
@@ -159,9 +159,9 @@ class Glance(NamedTuple):
     has_parked: int
 
 
-def peek(connection: sqlite3.Connection, queues_json: str) -> list[Glance]:
+def peek(connection: sqlite3.Connection, queues_json: str) -> list[QueueHead]:
     """Look into these queues, without a write transaction."""
-    return [Glance(*row) for row in connection.execute(_PEEK, (queues_json,))]
+    return [QueueHead(*row) for row in connection.execute(_PEEK, (queues_json,))]
 
 
 def promote(connection: sqlite3.Connection, queue: str, now: int, *, limit: int) -> None:
@@ -282,7 +282,7 @@ class _Records:
         #: Ids of finished jobs with a large body that is not private.
         self._large: list[tuple[str]] = []
         self.has_private = False
-        self._tally = Tally()
+        self._tally = MinuteSums()
         self.begun: list[history.Begun] = []
         self._tally.add_all(outcomes, prefix=prefix, now=self._now)
         finish = self._finished.append

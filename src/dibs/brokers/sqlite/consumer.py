@@ -17,7 +17,7 @@ from dibs.brokers.sqlite.errors import DiskFull
 from dibs.brokers.sqlite.gate import merges, numbers, parking
 from dibs.brokers.sqlite.gate.claimer import Claimer
 from dibs.brokers.sqlite.liveness import CLAIM_BITS, Membership, receipts_of, snapshot_path
-from dibs.brokers.sqlite.notifier import SLOTS, Board, queue_mask
+from dibs.brokers.sqlite.notifier import SLOTS, IdleWorkers, queue_mask
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.brokers.sqlite.scheduler import SqliteScheduler
@@ -58,7 +58,9 @@ _ERASE_EVERY = 2.0
 class SqliteConsumer:
     """One owner's line to its queues. Used by one thread of one process. See `dibs.brokers.contract.Consumer`."""
 
-    def __init__(self, store: Store, board: Board, waiters: Waiters, queues: Sequence[str], *, prefix: str) -> None:
+    def __init__(
+        self, store: Store, board: IdleWorkers, waiters: Waiters, queues: Sequence[str], *, prefix: str
+    ) -> None:
         """Join the workers.
 
         Args:

@@ -9,7 +9,7 @@ from collections import Counter
 from dibs.brokers.contract import PurgeState, QueueInfo
 from dibs.brokers.sqlite.dead import BATCH
 from dibs.brokers.sqlite.gate import parking
-from dibs.brokers.sqlite.liveness import Standing, Worker, examine
+from dibs.brokers.sqlite.liveness import Liveness, Worker, examine
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.space import deleting
 from dibs.brokers.sqlite.store import Store
@@ -90,6 +90,6 @@ def _count_consumers(store: Store, connection: sqlite3.Connection) -> Counter[st
     counted: Counter[str] = Counter()
     for worker in (Worker(*row) for row in connection.execute(WORKERS).fetchall()):
         with examine(store.directory, worker) as standing:
-            if standing is not Standing.DEAD:
+            if standing is not Liveness.DEAD:
                 counted.update(json.loads(worker.queues))
     return counted

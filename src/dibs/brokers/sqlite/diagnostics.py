@@ -20,12 +20,12 @@ import msgspec
 from dibs.brokers.sqlite import counts, migration
 from dibs.brokers.sqlite.errors import is_corrupt, translate
 from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, find_filesystem, is_shared
-from dibs.brokers.sqlite.liveness import HELD, Standing, Worker, examine, lock_path, receipts_of
+from dibs.brokers.sqlite.liveness import HELD, Liveness, Worker, examine, lock_path, receipts_of
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
 from dibs.errors import BrokerError, StoreUnusable
-from dibs.model.facts import FileFacts, Lodger, StoreFacts
+from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
 
 #: Seconds that a look waits for who has the file locked.
 _TIMEOUT = 2.0
@@ -178,17 +178,17 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
     return found
 
 
-def _lodger(connection: sqlite3.Connection, directory: Path, worker: Worker) -> Lodger:
+def _lodger(connection: sqlite3.Connection, directory: Path, worker: Worker) -> WorkerRow:
     (held,) = connection.execute(HELD, receipts_of(worker.id)).fetchone()
     with examine(directory, worker) as standing:
-        is_alive = standing is Standing.ALIVE
-    return Lodger(
+        is_alive = standing is Liveness.ALIVE
+    return WorkerRow(
         id=worker.id,
         host=worker.host,
         pid=worker.pid,
         lock=str(lock_path(directory, worker.id)),
         held=held,
-        is_unproven=standing is Standing.UNKNOWN,
+        is_unproven=standing is Liveness.UNKNOWN,
         is_stopped=is_alive and worker.host == socket.gethostname() and _is_stopped(worker.pid),
     )
 

@@ -9,31 +9,31 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
-from dibs.brokers.sqlite.group_commit import Commits
-from dibs.brokers.sqlite.notifier import Board
-from dibs.brokers.sqlite.results import Waiters, Waiting
+from dibs.brokers.sqlite.group_commit import GroupCommit
+from dibs.brokers.sqlite.notifier import IdleWorkers
+from dibs.brokers.sqlite.results import ResultWaiter, Waiters
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import BrokerError
 from dibs.process.closing import close_with
 
 
-class Opened:
+class SqliteEngine:
     """All that one process has open for one broker."""
 
     def __init__(self, store: Store, *, timeout: float) -> None:
         self.store = store
         try:
             with store.read():
-                self.board = Board(store.directory)
+                self.board = IdleWorkers(store.directory)
                 self.waiters = Waiters(store.directory)
-                self.commits = Commits(store, self.board, timeout=timeout)
+                self.commits = GroupCommit(store, self.board, timeout=timeout)
                 self._connection = store.connect(synchronous="FULL")
         except BrokerError:
             store.close()
             raise
         #: Kept, so that one whose owner forgot it gives back its jobs at the end.
         self.consumers: list[SqliteConsumer] = []
-        self._waiting: Waiting | None = None
+        self._waiting: ResultWaiter | None = None
 
     def is_usable(self) -> bool:
         """Tell whether this is this process's own, and still the file at that path."""
@@ -67,11 +67,11 @@ class Opened:
         with suppress(BrokerError), self.connection() as connection:
             self.store.erase_log(connection)
 
-    def waiting(self, prefix: str) -> Waiting:
+    def waiting(self, prefix: str) -> ResultWaiter:
         """Return what this process waits with for jobs of its namespace to end: a thread, from the first time on."""
         with self.store.lending:
             if self._waiting is None:
-                self._waiting = Waiting(self.store, self.waiters, prefix=prefix)
+                self._waiting = ResultWaiter(self.store, self.waiters, prefix=prefix)
                 close_with(self, self._waiting)
             return self._waiting
 

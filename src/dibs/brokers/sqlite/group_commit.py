@@ -23,7 +23,7 @@ from pathlib import Path
 from dibs.brokers.sqlite import deadlocks, rows
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
 from dibs.brokers.sqlite.gate import merges, parking
-from dibs.brokers.sqlite.notifier import Board
+from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain, JobExists, UsageError
 from dibs.model.message import Message
@@ -39,7 +39,7 @@ ADD_QUEUE = "INSERT OR IGNORE INTO dibs_queues (name) VALUES (?)"
 _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 
-class Handover:
+class PendingWrite:
     """What one call hands over, and what came of it."""
 
     __slots__ = (
@@ -82,7 +82,7 @@ class Handover:
         self.bell: threading.Lock | None = None
         #: Stored along with it, and the next to be told so. Each thread wakes the one behind it: woken all at once,
         #: they would wait for the interpreter, too, and 16 hand over an eighth less.
-        self.follower: Handover | None = None
+        self.follower: PendingWrite | None = None
 
     @property
     def ids(self) -> list[str]:
@@ -90,17 +90,17 @@ class Handover:
         return [message.id for message in self.messages]
 
 
-class Commits:
+class GroupCommit:
     """The sends of one process. Shared by its threads."""
 
-    def __init__(self, store: Store, board: Board, *, timeout: float) -> None:
+    def __init__(self, store: Store, board: IdleWorkers, *, timeout: float) -> None:
         self._store = store
         self._board = board
         self._timeout = timeout
         self._connection = store.connect(synchronous="NORMAL", is_hasty=True)
         #: Held by the thread that stores.
         self.turn = threading.RLock()
-        self._waiting: deque[Handover] = deque()
+        self._waiting: deque[PendingWrite] = deque()
         #: How many there were at the last commit: those that were stored, and those that had come meanwhile.
         self._crowd = 1
         #: Released when as many wait as that; held at other times.
@@ -108,7 +108,7 @@ class Commits:
         self._gathered.acquire()
         self._known_queues: set[str] = set()
 
-    def send(self, handover: Handover) -> None:
+    def send(self, handover: PendingWrite) -> None:
         """Return when it is on disk, or raise what is wrong with it."""
         if self.turn.acquire(blocking=False) or self._wait(handover):
             try:
@@ -125,7 +125,7 @@ class Commits:
         if handover.error is not None:
             raise handover.error
 
-    def _wait(self, handover: Handover) -> bool:
+    def _wait(self, handover: PendingWrite) -> bool:
         """Wait for others to store this; True: it is this thread's turn to do so."""
         deadline = time.monotonic() + self._timeout
         check_at = time.monotonic() + deadlocks.PATIENCE
@@ -151,7 +151,7 @@ class Commits:
             raise
         return False
 
-    def _refuse_deadlock(self, handover: Handover) -> None:
+    def _refuse_deadlock(self, handover: PendingWrite) -> None:
         try:
             deadlocks.refuse_deadlock(self._store.path)
         except deadlocks.Deadlock as error:
@@ -165,7 +165,7 @@ class Commits:
         except IndexError:
             return
 
-    def _withdraw(self, handover: Handover) -> None:
+    def _withdraw(self, handover: PendingWrite) -> None:
         try:
             self._waiting.remove(handover)
         except ValueError:
@@ -178,7 +178,7 @@ class Commits:
             f"Other threads of this process kept {self._store.path} busy for {self._timeout:g} s: nothing was stored."
         )
 
-    def _store_alone(self, handover: Handover) -> bool:
+    def _store_alone(self, handover: PendingWrite) -> bool:
         """Store one job of the common form while nobody else is about; False: it is not stored yet."""
         if self._crowd > 1 or self._waiting or len(handover.messages) > 1 or not handover.new:
             return False
@@ -197,7 +197,7 @@ class Commits:
             self._crowd += len(self._waiting)
         return True
 
-    def _store_all(self, mine: Handover) -> None:
+    def _store_all(self, mine: PendingWrite) -> None:
         """Store everything that waits, in one transaction."""
         batch = self._gather(mine)
         try:
@@ -222,7 +222,7 @@ class Commits:
         for handover in batch:
             handover.is_over = True
 
-    def _finish(self, batch: Sequence[Handover]) -> None:
+    def _finish(self, batch: Sequence[PendingWrite]) -> None:
         """Wake workers for what was committed, and see it to the disk."""
         for handover in batch:
             if handover.error is None:
@@ -233,13 +233,13 @@ class Commits:
             for handover in batch:
                 handover.error = handover.error or _doubt(handover, self._store.path, error)
 
-    def _has_committed(self, handover: Handover) -> bool:
+    def _has_committed(self, handover: PendingWrite) -> bool:
         """Tell whether it is stored, though who did so was interrupted."""
         stored = [job_id for job_id in handover.ids if job_id not in handover.merged]  # a merge can be repeated
         with self._store.read():
             return self._connection.execute(_TAKEN, (json.dumps(stored[:1]),)).fetchone() is not None
 
-    def _gather(self, mine: Handover) -> list[Handover]:
+    def _gather(self, mine: PendingWrite) -> list[PendingWrite]:
         """Take what waits. Where others were about a moment ago they are waited for: they come back just now."""
         if self._crowd > 1:
             self._gathered.acquire(blocking=False)  # it may have been rung while nobody listened
@@ -253,7 +253,7 @@ class Commits:
                 batch.append(handover)
         return batch
 
-    def _insert(self, batch: Sequence[Handover]) -> None:
+    def _insert(self, batch: Sequence[PendingWrite]) -> None:
         alone = batch[0] if len(batch) == 1 else None
         if alone is not None and len(alone.messages) == 1:
             try:
@@ -276,7 +276,7 @@ class Commits:
             raise alone.error
 
 
-def _wake(handover: Handover) -> None:
+def _wake(handover: PendingWrite) -> None:
     if handover.bell is not None:
         _ring(handover.bell)
 
@@ -289,7 +289,7 @@ def _ring(bell: threading.Lock) -> None:
         return
 
 
-def insert(connection: sqlite3.Connection | sqlite3.Cursor, handover: Handover, *, path: Path) -> None:
+def insert(connection: sqlite3.Connection | sqlite3.Cursor, handover: PendingWrite, *, path: Path) -> None:
     """Insert all of it, or nothing and note why. The transaction goes on either way."""
     connection.execute("SAVEPOINT handover")
     try:
@@ -301,7 +301,7 @@ def insert(connection: sqlite3.Connection | sqlite3.Cursor, handover: Handover, 
     connection.execute("RELEASE handover")
 
 
-def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Handover]) -> None:
+def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[PendingWrite]) -> None:
     """Insert what is handed over, in this order."""
     for is_new, alike in groupby(batch, lambda handover: bool(handover.new)):
         if is_new:
@@ -316,13 +316,13 @@ def _write(connection: sqlite3.Connection | sqlite3.Cursor, batch: Sequence[Hand
                 rows.store_tags(connection, stored)
 
 
-def outcome_of(handover: Handover, path: Path, error: DibsError) -> DibsError:
+def outcome_of(handover: PendingWrite, path: Path, error: DibsError) -> DibsError:
     """Return the error of a commit, or the doubt in which it leaves those who hand over."""
     is_doubtful = isinstance(error, BrokerError) and is_uncertain(error)
     return _doubt(handover, path, error.__cause__) if is_doubtful else error
 
 
-def _doubt(handover: Handover, path: Path, cause: BaseException | None) -> HandoverUncertain:
+def _doubt(handover: PendingWrite, path: Path, cause: BaseException | None) -> HandoverUncertain:
     doubt = HandoverUncertain(
         f"The disk of {path} failed during a commit ({cause}), so the jobs may or may not be stored. "
         "Check the system log and the free space, then enqueue them again with the same ids.",
@@ -333,7 +333,7 @@ def _doubt(handover: Handover, path: Path, cause: BaseException | None) -> Hando
 
 
 def _fault(
-    connection: sqlite3.Connection | sqlite3.Cursor, handover: Handover, path: Path, error: Exception
+    connection: sqlite3.Connection | sqlite3.Cursor, handover: PendingWrite, path: Path, error: Exception
 ) -> DibsError:
     """Return what is wrong with the messages themselves."""
     if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CONSTRAINT_UNIQUE:

@@ -11,9 +11,9 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.sqlite import counts
-from dibs.brokers.sqlite.engine import Opened
+from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.gate import merges
-from dibs.brokers.sqlite.liveness import CLAIM_BITS, Standing, Worker, examine, snapshot_path
+from dibs.brokers.sqlite.liveness import CLAIM_BITS, Liveness, Worker, examine, snapshot_path
 from dibs.brokers.sqlite.ownership import Ownership
 from dibs.brokers.tables import history, queries
 from dibs.brokers.tables.ready import ready_times
@@ -34,7 +34,7 @@ _SNAPSHOT = msgspec.json.Decoder(WorkerInfo)
 class SqliteLedger:
     """The record of jobs of one app. Shared by threads."""
 
-    def __init__(self, open: Callable[[], Opened], ownership: Ownership) -> None:  # noqa: A002 -- what it does
+    def __init__(self, open: Callable[[], SqliteEngine], ownership: Ownership) -> None:  # noqa: A002 -- what it does
         """Look at nothing yet.
 
         Args:
@@ -138,7 +138,7 @@ class SqliteLedger:
             snapshot = _read(snapshot_path(directory, worker.id))
             if snapshot is not None:
                 with examine(directory, worker) as standing:
-                    if standing is not Standing.DEAD:
+                    if standing is not Liveness.DEAD:
                         ours = [queue.removeprefix(self._prefix) for queue in queues]
                         found.append(msgspec.structs.replace(snapshot, queues=ours))
         return sorted(found, key=lambda snapshot: snapshot.worker)

@@ -25,8 +25,8 @@ from dibs.brokers.sqlite import cancels, restores
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.group_commit import ADD_QUEUE
-from dibs.brokers.sqlite.notifier import MEMBERS, SLOTS, Board, fifo_path, poke
-from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL, Ring
+from dibs.brokers.sqlite.notifier import MEMBERS, SLOTS, IdleWorkers, fifo_path, poke
+from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL, PeerMonitor
 from dibs.brokers.sqlite.permissions import make_directory, open_file
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.space import shrinking
@@ -76,7 +76,7 @@ RETURNING id, queue
 """
 
 
-class Standing(Enum):
+class Liveness(Enum):
     """What is known about a worker."""
 
     ALIVE = "alive"
@@ -101,7 +101,12 @@ class Membership:
     """One worker among the others of its database. Used by one thread."""
 
     def __init__(
-        self, store: Store, connection: sqlite3.Connection, board: Board, waiters: Waiters, queues: Sequence[str]
+        self,
+        store: Store,
+        connection: sqlite3.Connection,
+        board: IdleWorkers,
+        waiters: Waiters,
+        queues: Sequence[str],
     ) -> None:
         self._store = store
         self._connection = connection
@@ -119,7 +124,9 @@ class Membership:
             self.id, self.lock = self._lock_new_id(json.dumps(list(queues)))
         try:
             with store.read():
-                self._ring = Ring(store.directory, self.id)  # after the commit: a look before it finds the lock taken
+                self._ring = PeerMonitor(
+                    store.directory, self.id
+                )  # after the commit: a look before it finds the lock taken
         except BrokerError:
             os.close(self.lock)
             raise
@@ -260,9 +267,9 @@ class Membership:
     def _examine(self, worker: Worker) -> bool:
         """Take over from `worker` if it is dead; tell whether that was done."""
         with examine(self._store.directory, worker) as standing:
-            if standing is Standing.DEAD:
+            if standing is Liveness.DEAD:
                 return self._take_over(worker)
-        if standing is Standing.UNKNOWN and worker.id not in self._reported:
+        if standing is Liveness.UNKNOWN and worker.id not in self._reported:
             self._reported.add(worker.id)
             _LOG.warning(
                 "Nobody can tell whether a worker lives: its lock file is missing, replaced or unreadable. It "
@@ -331,14 +338,14 @@ class Membership:
 
 
 @contextmanager
-def examine(directory: Path, worker: Worker) -> Iterator[Standing]:
+def examine(directory: Path, worker: Worker) -> Iterator[Liveness]:
     """Find out whether a worker lives. If it is dead, its lock is held until the end of the block.
 
     Where the lock file proves nothing, the machine may: nobody has lived through a restart of it, and a WAL can't
     be shared by two machines.
     """
     is_earlier = bool(worker.boot) and bool(_boot()) and worker.boot != _boot()
-    unproven = Standing.DEAD if is_earlier else Standing.UNKNOWN
+    unproven = Liveness.DEAD if is_earlier else Liveness.UNKNOWN
     try:
         descriptor = os.open(lock_path(directory, worker.id), os.O_RDWR | os.O_CLOEXEC)
     except OSError:  # missing; another user's
@@ -348,13 +355,13 @@ def examine(directory: Path, worker: Worker) -> Iterator[Standing]:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(descriptor)
-        yield Standing.ALIVE
+        yield Liveness.ALIVE
         return
     try:
         # The inode alone: a volume that is mounted again may have another device number. Who lives has the file open,
         # so that no other one can have got its inode.
         is_same = worker.lock.rpartition(":")[2] == str(os.fstat(descriptor).st_ino)
-        yield Standing.DEAD if is_same else unproven
+        yield Liveness.DEAD if is_same else unproven
     finally:
         fcntl.flock(descriptor, fcntl.LOCK_UN)
         os.close(descriptor)

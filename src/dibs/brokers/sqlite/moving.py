@@ -17,11 +17,11 @@ from itertools import groupby, starmap
 from typing import Any
 
 from dibs.brokers.contract import QueueInfo
-from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveState, Piece, apart, new_mark
+from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveItem, MoveState, apart, new_mark
 from dibs.brokers.sqlite import cancels, rows
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.counts import WAITING
-from dibs.brokers.sqlite.engine import Opened
+from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.errors import FAULTS, is_uncertain
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.group_commit import ADD_QUEUE
@@ -91,7 +91,11 @@ class SqliteSource:
     """The jobs of one file, or of one namespace in it, to be taken away."""
 
     def __init__(
-        self, open_file: Callable[[], Opened], count: Callable[[Collection[str]], list[QueueInfo]], *, prefix: str
+        self,
+        open_file: Callable[[], SqliteEngine],
+        count: Callable[[Collection[str]], list[QueueInfo]],
+        *,
+        prefix: str,
     ) -> None:
         """Touch nothing yet.
 
@@ -151,7 +155,7 @@ class SqliteSource:
         counted = dict(self._select(_COUNT_RUNNING))
         return {queue: counted.get(self._prefix + queue, 0) for queue in queues}
 
-    def doubtful(self, queues: Collection[str]) -> Generator[list[Piece]]:
+    def doubtful(self, queues: Collection[str]) -> Generator[list[MoveItem]]:
         """Yield what movers that died had marked; it stays marked until it is let go of or given back."""
         stored = {self._prefix + queue for queue in queues}
         place = (-1, -1)
@@ -164,7 +168,7 @@ class SqliteSource:
         finally:
             self._release()
 
-    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
         """Yield what is in that state, queue by queue, in the order in which it would be claimed."""
         if state == "ready" and self._select(_COUNT_RUNNING):
             self._take_over()
@@ -176,7 +180,7 @@ class SqliteSource:
         finally:
             self._release()
 
-    def let_go(self, pieces: Sequence[Piece]) -> list[str]:
+    def let_go(self, pieces: Sequence[MoveItem]) -> list[str]:
         """Delete them with their lives, and tell whoever waits for them that they are not here."""
         opened, ids = self._open(), [piece.id for piece in pieces]
         with opened.connection() as connection, opened.store.write(connection, size=len(pieces) * 512):
@@ -195,11 +199,11 @@ class SqliteSource:
         opened.waiters.wake(ids)
         return cancelled
 
-    def give_back(self, pieces: Sequence[Piece]) -> None:
+    def give_back(self, pieces: Sequence[MoveItem]) -> None:
         """Have them go back when the walk ends: else it would meet them again."""
         self._held.update(piece.hold for piece in pieces)
 
-    def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
+    def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
         """Leave them marked."""
         self._held.difference_update(piece.hold for piece in pieces)
 
@@ -215,7 +219,7 @@ class SqliteSource:
         with closing(SqliteConsumer(opened.store, opened.board, opened.waiters, (), prefix=self._prefix)) as consumer:
             consumer.receive(0)
 
-    def _mark_next(self, stored: str, state: MoveState) -> list[Piece]:
+    def _mark_next(self, stored: str, state: MoveState) -> list[MoveItem]:
         opened = self._open()
         with opened.connection() as connection:
             with opened.store.read():
@@ -241,10 +245,10 @@ class SqliteSource:
         opened.waiters.wake(cancelled)
         opened.board.wake(queues.values(), len(queues))
 
-    def _piece(self, row: _Marked, *, is_doubtful: bool) -> Piece:
+    def _piece(self, row: _Marked, *, is_doubtful: bool) -> MoveItem:
         queue = row.queue.removeprefix(self._prefix)
         is_dead = row.receipt & 3 == _STATES["dead"]
-        return Piece(
+        return MoveItem(
             message=rows.to_message(row, queue),
             letter=rows.to_letter(row, queue) if is_dead else None,
             hold=row.seq,
@@ -261,7 +265,7 @@ class SqliteSource:
 class SqliteSink:
     """One file, to which jobs are brought."""
 
-    def __init__(self, open_file: Callable[[], Opened], path: os.PathLike[str], *, prefix: str) -> None:
+    def __init__(self, open_file: Callable[[], SqliteEngine], path: os.PathLike[str], *, prefix: str) -> None:
         self._open = open_file
         self._path = path
         self._prefix = prefix
@@ -273,14 +277,14 @@ class SqliteSink:
     def begin(self, mark: int) -> None:
         """Do nothing: a job and its proof are stored in one transaction."""
 
-    def arrived(self, pieces: Sequence[Piece]) -> Arrivals:
+    def arrived(self, pieces: Sequence[MoveItem]) -> Arrivals:
         """Look into the table of proofs."""
         opened = self._open()
         with opened.connection() as connection, opened.store.read():
             found = connection.execute(_ARRIVED, (_ids(pieces),)).fetchall()
         return Arrivals(frozenset(job for (job,) in found), is_sure=True)
 
-    def store(self, pieces: Sequence[Piece]) -> dict[str, str]:
+    def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Insert them, all in one transaction, with their proofs."""
         opened = self._open()
         refused: dict[str, str] = {}
@@ -300,7 +304,7 @@ class SqliteSink:
         opened.board.wake(queues, len(pieces))
         return refused
 
-    def forget(self, pieces: Sequence[Piece]) -> None:
+    def forget(self, pieces: Sequence[MoveItem]) -> None:
         """Delete their proofs."""
         opened = self._open()
         with opened.connection() as connection, opened.store.write(connection):
@@ -309,7 +313,7 @@ class SqliteSink:
     def close(self) -> None:
         """Do nothing: the broker closes what is open."""
 
-    def _insert(self, connection: sqlite3.Connection, piece: Piece) -> str | None:
+    def _insert(self, connection: sqlite3.Connection, piece: MoveItem) -> str | None:
         """Insert one; return why it can't be stored here."""
         row = rows.to_row(piece.message, self._prefix)
         if (letter := piece.letter) is not None:
@@ -328,7 +332,7 @@ class SqliteSink:
                 return f"Its id is in use by another job in {self._path}."
         return None
 
-    def _is_same(self, connection: sqlite3.Connection, piece: Piece) -> bool:
+    def _is_same(self, connection: sqlite3.Connection, piece: MoveItem) -> bool:
         """Tell whether the job that has this id is this one: it came twice, or has run since."""
         task, enqueued, body = connection.execute(_TAKEN, (piece.id,)).fetchone()
         message = piece.message
@@ -360,11 +364,11 @@ def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:
         yield seq
 
 
-def _places(pieces: Sequence[Piece]) -> str:
+def _places(pieces: Sequence[MoveItem]) -> str:
     return json.dumps([piece.hold for piece in pieces])
 
 
-def _ids(pieces: Sequence[Piece]) -> str:
+def _ids(pieces: Sequence[MoveItem]) -> str:
     return json.dumps([piece.id for piece in pieces])
 
 

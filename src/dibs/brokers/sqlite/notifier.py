@@ -83,7 +83,7 @@ def map_file(path: Path, size: int) -> mmap.mmap:
         os.close(descriptor)
 
 
-class Board:
+class IdleWorkers:
     """The words of all workers, mapped into this process."""
 
     def __init__(self, directory: Path) -> None:

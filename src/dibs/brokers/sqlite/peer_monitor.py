@@ -35,7 +35,7 @@ class News(NamedTuple):
 _NONE = News(has_changed=False, has_gone=False, has_cancels=False)
 
 
-class Ring:
+class PeerMonitor:
     """One worker's FIFO and its watch on others'."""
 
     def __init__(self, directory: Path, worker: int) -> None:

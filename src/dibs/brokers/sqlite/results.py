@@ -73,7 +73,7 @@ class Waiters:
         self._map.close()
 
 
-class Waiting:
+class ResultWaiter:
     """What this process waits for. Shared by its threads; a forked child must make its own."""
 
     def __init__(self, store: Store, waiters: Waiters, *, prefix: str) -> None:

@@ -11,7 +11,7 @@ import msgspec
 from dibs.model.headers import SCHEDULE
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome
-from dibs.schedules.changes import Ended, apply, summarize_error
+from dibs.schedules.changes import TickEnded, apply, summarize_error
 from dibs.schedules.records import Record
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -71,9 +71,11 @@ class ScheduleTable:
                 continue
             if isinstance(outcome, Dead):
                 error = summarize_error(outcome.reason, None if message.is_private else outcome.error)
-                apply(self, Ended(name, message.id, "dead", now_ms(), error))
+                apply(self, TickEnded(name, message.id, "dead", now_ms(), error))
             elif isinstance(outcome, Done | Cancelled):
-                apply(self, Ended(name, message.id, "done" if isinstance(outcome, Done) else "cancelled", now_ms()))
+                apply(
+                    self, TickEnded(name, message.id, "done" if isinstance(outcome, Done) else "cancelled", now_ms())
+                )
 
     def __setitem__(self, name: str, record: Record) -> None:
         if self._count is not None and self.get(name) is None:

@@ -14,8 +14,8 @@ from dibs.brokers import schedules
 from dibs.brokers.sqlite import rows
 from dibs.brokers.sqlite.gate import parking
 from dibs.brokers.sqlite.group_commit import ADD_QUEUE
-from dibs.brokers.sqlite.liveness import Standing, Worker, examine
-from dibs.brokers.sqlite.notifier import Board
+from dibs.brokers.sqlite.liveness import Liveness, Worker, examine
+from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import queries
@@ -50,7 +50,14 @@ class SqliteScheduler:
     """See `Scheduler`. It uses the connection and the row of its consumer."""
 
     def __init__(
-        self, store: Store, connection: sqlite3.Connection, board: Board, member: Member, *, worker: int, prefix: str
+        self,
+        store: Store,
+        connection: sqlite3.Connection,
+        board: IdleWorkers,
+        member: Member,
+        *,
+        worker: int,
+        prefix: str,
     ) -> None:
         self.is_caught_up = False
         self._store = store
@@ -133,6 +140,6 @@ class SqliteScheduler:
         members = []
         for data, *row in self._connection.execute(_MEMBERS, (self._prefix,)).fetchall():
             with examine(self._store.directory, Worker(*row)) as standing:
-                if standing is not Standing.DEAD:
+                if standing is not Liveness.DEAD:
                     members.append(msgspec.json.decode(data, type=Member))
         return members

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.sqlite.deadlocks import refuse_deadlock
-from dibs.brokers.sqlite.engine import Opened
+from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.schedule_table import ScheduleTable
 from dibs.schedules.changes import Change, apply
@@ -16,7 +16,7 @@ from dibs.schedules.records import Record
 class SqliteSchedules:
     """See `ScheduleStore`."""
 
-    def __init__(self, open: Callable[[], Opened], *, prefix: str) -> None:  # noqa: A002
+    def __init__(self, open: Callable[[], SqliteEngine], *, prefix: str) -> None:  # noqa: A002
         self._open = open
         self._prefix = prefix
 

@@ -18,7 +18,7 @@ import msgspec
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.schema import insert_into, select_list
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
-from dibs.ledger.tally import Sums, Tally
+from dibs.ledger.tally import MinuteSums, Sums
 
 #: In ms: for how long a minute is remembered.
 KEPT = 6 * 3_600_000
@@ -98,7 +98,7 @@ class Begun(NamedTuple):
     queue: str
 
 
-def add(connection: sqlite3.Connection, tally: Tally) -> list[Begun]:
+def add(connection: sqlite3.Connection, tally: MinuteSums) -> list[Begun]:
     """Add a batch's sums, in a write transaction; return what is still to be counted."""
     begun = []
     for minute, queue, sums in tally.rows():

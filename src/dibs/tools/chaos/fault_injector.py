@@ -11,7 +11,7 @@ import msgspec
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.plan import Fault, FaultKind
-from dibs.tools.chaos.processes import Crew, Post
+from dibs.tools.chaos.processes import Post, Processes
 from dibs.tools.chaos.server import Server
 
 T = TypeVar("T")
@@ -29,10 +29,10 @@ class Strike(msgspec.Struct, frozen=True):
     until: float | None = None
 
 
-class Wrecker:
+class FaultInjector:
     """Makes faults. Prefers those to whom it makes a difference: who is in the middle of a job."""
 
-    def __init__(self, crew: Crew, server: Server, account: Account) -> None:
+    def __init__(self, crew: Processes, server: Server, account: Account) -> None:
         self._crew = crew
         self._server = server
         self._account = account

@@ -7,13 +7,13 @@ from typing import Any
 
 from dibs.limit import Limit
 from dibs.task import AnyTask
-from dibs.tools.chaos.plan import LIMIT, Order
+from dibs.tools.chaos.plan import LIMIT, PlannedJob
 from dibs.tools.chaos.tasks import ASYNC, PEN, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, work
 
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
 
 
-def _limited(key: int, order: Order) -> None:
+def _limited(key: int, order: PlannedJob) -> None:
     del key
     task, args = call_of(order)
     task(*args)
@@ -47,7 +47,7 @@ async def fill(key: int, place: int) -> None:
     PEN.write("free", f"key {key}")
 
 
-def gated_call_of(order: Order) -> tuple[AnyTask, tuple[Any, ...]]:
+def gated_call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
     """Return the task and the arguments for an order, with its limit and its unique key if it has any."""
     if order.key is None:
         return call_of(order)

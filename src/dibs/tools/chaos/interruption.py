@@ -6,7 +6,7 @@ import signal
 from types import FrameType, TracebackType
 
 
-class Interrupted(Exception):
+class Aborted(Exception):
     """The user ended it."""
 
 
@@ -36,7 +36,7 @@ class Interruption:
             Interrupted: one did.
         """
         if self.number is not None:
-            raise Interrupted
+            raise Aborted
 
     def _note(self, number: int, frame: FrameType | None) -> None:
         del frame

@@ -11,7 +11,7 @@ import msgspec
 
 from dibs.tools.chaos.account import Account, RecordedRun
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import LIMIT, Order, order_id
+from dibs.tools.chaos.plan import LIMIT, PlannedJob, order_id
 from dibs.tools.chaos.redelivery import SETTLING
 from dibs.tools.chaos.server import Outage
 
@@ -59,7 +59,7 @@ class LimitCheck:
     """The recorded runs of each key."""
 
     def __init__(
-        self, account: Account, orders: Mapping[str, Order], strikes: Sequence[Strike], outages: Sequence[Outage]
+        self, account: Account, orders: Mapping[str, PlannedJob], strikes: Sequence[Strike], outages: Sequence[Outage]
     ) -> None:
         self._account = account
         self._orders = orders
@@ -108,7 +108,7 @@ class LimitCheck:
         called = self._account.called
         return [job for job, at in called.items() if latest.get(self._order(job).unique_key, -math.inf) < at]
 
-    def _order(self, job: str) -> Order:
+    def _order(self, job: str) -> PlannedJob:
         return self._orders[order_id(job)]
 
     def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[_Span]]:

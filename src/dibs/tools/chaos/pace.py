@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Mapping
 
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.plan import Order, order_id
+from dibs.tools.chaos.plan import PlannedJob, order_id
 
 #: The workers that must be up, so that several still compete for the keys after a kill.
 _WORKERS = 3
@@ -17,10 +17,10 @@ _WORKERS = 3
 _FAULTS, _JOBS = 2, 10
 
 
-class Pace:
+class FaultThrottle:
     """Decides for each fault whether it is made."""
 
-    def __init__(self, account: Account, orders: Mapping[str, Order]) -> None:
+    def __init__(self, account: Account, orders: Mapping[str, PlannedJob]) -> None:
         self._account = account
         self._orders = orders
         #: The number of completed limited jobs at each of the last faults.

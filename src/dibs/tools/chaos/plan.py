@@ -56,7 +56,7 @@ _KEY_WEIGHTS = (7, 2, 1)
 _JOBS_PER_UNIQUE, _CALLS, _CALLING = 25, 5, 0.1
 
 
-class Order(msgspec.Struct, frozen=True):
+class PlannedJob(msgspec.Struct, frozen=True):
     """One job that is to be handed over."""
 
     kind: Kind
@@ -70,13 +70,13 @@ class Order(msgspec.Struct, frozen=True):
     unique_key: int | None = None
 
 
-class Handover(msgspec.Struct, frozen=True):
+class PlannedBatch(msgspec.Struct, frozen=True):
     """Jobs that one producer hands over in one call."""
 
     number: int
     #: When, in seconds from the beginning.
     at: float
-    orders: tuple[Order, ...]
+    orders: tuple[PlannedJob, ...]
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -114,7 +114,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         if not 5 <= self.seconds <= 86400:
             raise BadOption(f"--seconds {self.seconds:g}: must be from 5 to 86400.")
 
-    def handovers(self, producer: int) -> list[Handover]:
+    def handovers(self, producer: int) -> list[PlannedBatch]:
         """Return what a producer, from 1, hands over, in order of time."""
         dice = random.Random(f"{self.seed} producer {producer}")
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
@@ -122,21 +122,23 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         orders = [_order(dice, next(kinds)) for _ in range(count)]
         if self.limits:
             orders = [_with_key(dice, order, index * KEYS // count) for index, order in enumerate(orders)]
-        batches: list[tuple[Order, ...]] = []
+        batches: list[tuple[PlannedJob, ...]] = []
         while orders:
             size = dice.randint(*_BATCHES) if dice.randrange(_BATCHED) == 0 else 1
             batches.append(tuple(orders[:size]))
             del orders[:size]
         times = sorted(dice.uniform(0, self.seconds * _PRODUCING) for _ in batches)
         timed = sorted([*zip(times, batches, strict=True), *self._unique_calls(producer)], key=lambda each: each[0])
-        return [Handover(number, at, batch) for number, (at, batch) in enumerate(timed)]
+        return [PlannedBatch(number, at, batch) for number, (at, batch) in enumerate(timed)]
 
-    def _unique_calls(self, producer: int) -> Iterator[tuple[float, tuple[Order, ...]]]:
+    def _unique_calls(self, producer: int) -> Iterator[tuple[float, tuple[PlannedJob, ...]]]:
         """Yield a producer's share of the calls. There are many keys, as later calls hide a missed one."""
         dice = random.Random(f"{self.seed} unique")
         for unique_key in range(math.ceil(self.jobs / _JOBS_PER_UNIQUE) if self.limits else 0):
             begin = dice.uniform(0, self.seconds * _PRODUCING)
-            order = Order("medium", dice.uniform(*_LENGTHS["medium"]), "", None, dice.randrange(KEYS), unique_key)
+            order = PlannedJob(
+                "medium", dice.uniform(*_LENGTHS["medium"]), "", None, dice.randrange(KEYS), unique_key
+            )
             for _ in range(_CALLS):
                 at = begin + dice.uniform(0, _CALLING)
                 if dice.randint(1, PRODUCERS) == producer:
@@ -157,12 +159,12 @@ def order_id(job: str) -> str:
     return job.rpartition(".")[0]
 
 
-def job_id(run: str, producer: int, handover: Handover, index: int, attempt: int) -> str:
+def job_id(run: str, producer: int, handover: PlannedBatch, index: int, attempt: int) -> str:
     """Return the id of a job: of which run of chaos, whose, and at which try to hand it over."""
     return f"{run}.{producer}.{handover.number}.{index}.{attempt}"
 
 
-def orders_by_id(plan: Plan, run: str) -> dict[str, Order]:
+def orders_by_id(plan: Plan, run: str) -> dict[str, PlannedJob]:
     """Return each order by the beginning of its job's id, to which only the try is added."""
     return {
         order_id(job_id(run, producer, handover, index, 0)): order
@@ -180,13 +182,13 @@ def _deal(dice: random.Random, counts: dict[K, int]) -> Iterator[K]:
         yield from deck
 
 
-def _order(dice: random.Random, kind: Kind) -> Order:
+def _order(dice: random.Random, kind: Kind) -> PlannedJob:
     how = dice.choice(DEATHS) if kind in {"killer", "poison"} else dice.choice(("raise", "retry"))
     delay = dice.uniform(_SHORTEST_DELAY, LONGEST_DELAY) if dice.randrange(_DELAYED) == 0 else None
-    return Order(kind, dice.uniform(*_LENGTHS.get(kind, (0.0, 0.0))), how, delay)
+    return PlannedJob(kind, dice.uniform(*_LENGTHS.get(kind, (0.0, 0.0))), how, delay)
 
 
-def _with_key(dice: random.Random, order: Order, turn: int) -> Order:
+def _with_key(dice: random.Random, order: PlannedJob, turn: int) -> PlannedJob:
     (key,) = dice.choices((turn, dice.randrange(KEYS), None), _KEY_WEIGHTS)
     return msgspec.structs.replace(order, key=key)
 

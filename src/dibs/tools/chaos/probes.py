@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from dibs.errors import BrokerError
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.gated_tasks import fill, gated_call_of
-from dibs.tools.chaos.plan import LIMIT, Order
+from dibs.tools.chaos.plan import LIMIT, PlannedJob
 from dibs.tools.chaos.tasks import app
 
 
 class Probes:
     """One job for each unique key of these orders, and enough jobs to fill each key of the limit."""
 
-    def __init__(self, account: Account, orders: Collection[Order]) -> None:
+    def __init__(self, account: Account, orders: Collection[PlannedJob]) -> None:
         self._account = account
         self._keys = {f"key {order.key}": order.key for order in orders if order.key is not None}
         self._unique = {f"unique key {order.unique_key}": order for order in orders if order.unique_key is not None}

@@ -42,7 +42,7 @@ class Post(NamedTuple):
     number: int
 
 
-class Surprise(msgspec.Struct, frozen=True):
+class UnexpectedExit(msgspec.Struct, frozen=True):
     """The end of a process that nobody had asked for, or not in this way."""
 
     who: str
@@ -52,7 +52,7 @@ class Surprise(msgspec.Struct, frozen=True):
     said: str
 
 
-class Crew:
+class Processes:
     """Keeps every post filled. Whoever makes one calls `kill_all` at the end."""
 
     def __init__(self, directory: Path, evidence: Path, url: str, *, has_limits: bool = False) -> None:
@@ -69,7 +69,7 @@ class Crew:
         self._told: set[Post] = set()
         #: Frozen ones, and until when.
         self._frozen: dict[Post, float] = {}
-        self.surprises: list[Surprise] = []
+        self.surprises: list[UnexpectedExit] = []
 
     def kill_all(self) -> None:
         """Kill what is left, and start nothing any more."""
@@ -187,7 +187,9 @@ class Crew:
             return  # it has handed over its part
         self._due[post] = now + (0.0 if is_told else _PAUSE)
         if not (is_told and _is_in_order(process, code)):
-            self.surprises.append(Surprise(f"{post.kind} {post.number}", now, code, process.said()[-500:].strip()))
+            self.surprises.append(
+                UnexpectedExit(f"{post.kind} {post.number}", now, code, process.said()[-500:].strip())
+            )
 
     def end(self) -> None:
         """Let go on what is frozen, tell the workers to end, kill the producers, and wait for all."""
@@ -208,7 +210,9 @@ class Crew:
                 process.kill()
             if code is None or not _is_in_order(process, code):
                 self.surprises.append(
-                    Surprise(f"worker {post.number}", time.monotonic(), code or -9, process.said()[-500:].strip())
+                    UnexpectedExit(
+                        f"worker {post.number}", time.monotonic(), code or -9, process.said()[-500:].strip()
+                    )
                 )
 
     def _start(self, post: Post) -> None:

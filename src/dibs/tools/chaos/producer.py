@@ -15,7 +15,7 @@ import msgspec
 
 from dibs.errors import BrokerError, HandoverUncertain
 from dibs.tools.chaos.gated_tasks import gated_call_of
-from dibs.tools.chaos.plan import Handover, Plan, job_id
+from dibs.tools.chaos.plan import Plan, PlannedBatch, job_id
 from dibs.tools.chaos.tasks import PEN, app, call_of
 from dibs.tools.harness.event_log import Evidence
 
@@ -55,7 +55,7 @@ def produce(brief: Brief) -> None:
             time.sleep(_PAUSE)
 
 
-def _hand_over(brief: Brief, handover: Handover, attempt: int) -> bool:
+def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
     """Try once; tell whether the jobs are stored, or may be."""
     calls = []
     ids = [job_id(brief.run, PEN.number, handover, index, attempt) for index in range(len(handover.orders))]

@@ -21,19 +21,19 @@ from dibs.model.url import of_file
 from dibs.outcome import DeadLetter
 from dibs.text.commands import command
 from dibs.tools.chaos.account import Account
-from dibs.tools.chaos.fault_injector import Wrecker
+from dibs.tools.chaos.fault_injector import FaultInjector
 from dibs.tools.chaos.gated_tasks import gated_call_of
-from dibs.tools.chaos.interruption import Interrupted, Interruption
+from dibs.tools.chaos.interruption import Aborted, Interruption
 from dibs.tools.chaos.limits import LimitCheck
-from dibs.tools.chaos.pace import Pace
-from dibs.tools.chaos.plan import LONGEST_DELAY, PRODUCERS, Order, Plan, orders_by_id
+from dibs.tools.chaos.pace import FaultThrottle
+from dibs.tools.chaos.plan import LONGEST_DELAY, PRODUCERS, Plan, PlannedJob, orders_by_id
 from dibs.tools.chaos.probes import Probes
-from dibs.tools.chaos.processes import WORKERS, Crew
+from dibs.tools.chaos.processes import WORKERS, Processes
 from dibs.tools.chaos.producer import Brief
 from dibs.tools.chaos.server import Server
 from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
-from dibs.tools.chaos.verdict import Findings, Report, judge, lines
+from dibs.tools.chaos.verdict import Findings, Verdict, judge, lines
 from dibs.tools.harness.event_log import Evidence
 from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
@@ -61,7 +61,7 @@ _REVIVAL = 15.0
 _SHOWN = 10
 
 
-class Options(msgspec.Struct, frozen=True, kw_only=True):
+class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
     """What `dibs chaos` was told.
 
     Raises:
@@ -88,7 +88,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption("--kill-broker: SQLite has no server to kill. Select a RabbitMQ server with --url.")
 
 
-def run_chaos(options: Options) -> int:
+def run_chaos(options: ChaosOptions) -> int:
     """Run it and return the exit code: 0 if nothing was lost and every promise was kept.
 
     Raises:
@@ -105,7 +105,7 @@ def run_chaos(options: Options) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        crew = Crew(directory, evidence, url, has_limits=options.plan.limits is not None)
+        crew = Processes(directory, evidence, url, has_limits=options.plan.limits is not None)
         trial = _Trial(options, directory, crew, Evidence(evidence), interruption)
         stack.callback(trial.leave)
         return trial.run()
@@ -115,7 +115,7 @@ class _Trial:
     """One run."""
 
     def __init__(
-        self, options: Options, directory: Path, crew: Crew, evidence: Evidence, interruption: Interruption
+        self, options: ChaosOptions, directory: Path, crew: Processes, evidence: Evidence, interruption: Interruption
     ) -> None:
         self._options = options
         self._plan = options.plan
@@ -131,7 +131,7 @@ class _Trial:
         self._has_all_ticks = False
         self._orders = orders_by_id(self._plan, self._run)
         self._probes = Probes(self._account, self._orders.values())
-        self._wrecker = Wrecker(crew, self._server, self._account)
+        self._wrecker = FaultInjector(crew, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
         #: The reason of each dead letter, by its id; as of the last look.
@@ -146,13 +146,13 @@ class _Trial:
         """Run it to its end, or until the user ends it, and return the exit code."""
         try:
             self._open()
-        except Interrupted:  # before anything was touched
+        except Aborted:  # before anything was touched
             return self._exit_code()
         try:
             self._start()
             self._make_faults()
             self._finish()
-        except Interrupted:
+        except Aborted:
             self._say("Interrupted: stopping all processes. Unfinished jobs do not count as lost.")
             self._crew.end()
             self._server.mend()
@@ -210,7 +210,10 @@ class _Trial:
         """
         if self._plan.limits is None and not self._ticks.start(self._plan):
             self._say("Schedules are not checked: this login lacks the permissions for them.")
-        for order in (Order("quick", 0.0, "", None), Order("async", 0.0, "", None, 0 if self._plan.limits else None)):
+        for order in (
+            PlannedJob("quick", 0.0, "", None),
+            PlannedJob("async", 0.0, "", None, 0 if self._plan.limits else None),
+        ):
             task, args = gated_call_of(order)
             task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
         self._crew.start_workers()
@@ -224,7 +227,7 @@ class _Trial:
         self._crew.start_producers(Brief(self._plan, self._run, self._begin))
 
     def _make_faults(self) -> None:
-        pace = Pace(self._account, self._orders)
+        pace = FaultThrottle(self._account, self._orders)
         for fault in self._plan.faults():
             self._look_until(self._begin + fault.at)
             if not self._plan.limits or fault.kind == "broker" or pace.admit(self._crew.count_ready(self._account)):
@@ -378,7 +381,7 @@ class _Trial:
         else:
             self._say(self._progress())
 
-    def _show(self, report: Report) -> None:
+    def _show(self, report: Verdict) -> None:
         screen = self._screen
         screen.line()
         for row in table(lines(report), has_drawing=screen.has_drawing):

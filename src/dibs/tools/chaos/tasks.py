@@ -18,8 +18,8 @@ from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.outcome import Retry
 from dibs.task import AnyTask, Task
-from dibs.tools.chaos.plan import Order
-from dibs.tools.harness.event_log import Pen
+from dibs.tools.chaos.plan import PlannedJob
+from dibs.tools.harness.event_log import EventWriter
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -37,7 +37,7 @@ PULSE = 0.05
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
 #: Without, so its executors run one job at a time on their main thread, or several on threads.
 plain_app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
-PEN = Pen.from_environment()
+PEN = EventWriter.from_environment()
 
 
 @app.on_start
@@ -107,7 +107,7 @@ def poison(how: str) -> None:
         _die(how)
 
 
-def call_of(order: Order) -> tuple[AnyTask, tuple[Any, ...]]:
+def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
     """Return the task and the arguments that an order stands for."""
     match order.kind:
         case "async":

@@ -10,8 +10,8 @@ import msgspec
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.limits import LimitCheck, LimitReport
-from dibs.tools.chaos.plan import LIMIT, Order, Plan, order_id
-from dibs.tools.chaos.processes import Surprise
+from dibs.tools.chaos.plan import LIMIT, Plan, PlannedJob, order_id
+from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.ticks import TickReport
@@ -28,7 +28,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
 
     plan: Plan
     #: What was to be handed over, by the beginning of the id.
-    orders: Mapping[str, Order]
+    orders: Mapping[str, PlannedJob]
     server: str
     #: The reason of each dead letter, by the job's id.
     dead: Mapping[str, str]
@@ -36,7 +36,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     left: int | None
     strikes: Sequence[Strike] = ()
     outages: Sequence[Outage] = ()
-    surprises: Sequence[Surprise] = ()
+    surprises: Sequence[UnexpectedExit] = ()
     #: False: the user ended it early, so what is open may still have come.
     is_whole: bool = True
     ticks: TickReport = msgspec.field(default_factory=TickReport)
@@ -44,7 +44,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     blocked: Sequence[str] = ()
 
 
-class Report(msgspec.Struct, frozen=True, kw_only=True):
+class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """The verdict. `told` is the sum of `done`, `dead`, `wrongly_dead`, `lost` and `open`."""
 
     seed: int
@@ -82,7 +82,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     #: Seconds from a death to the next start of what it cut off.
     redelivery: dict[str, Waits]
     #: Processes that ended by themselves, or not in order.
-    surprises: list[Surprise]
+    surprises: list[UnexpectedExit]
     ticks: TickReport
     #: None without `--limits`.
     limits: LimitReport | None
@@ -106,7 +106,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return BROKEN if self.broken else 0
 
 
-def judge(account: Account, findings: Findings) -> Report:
+def judge(account: Account, findings: Findings) -> Verdict:
     """Return the report."""
     dead, plan = findings.dead, findings.plan
     open_jobs = account.open_for(dead)
@@ -114,7 +114,7 @@ def judge(account: Account, findings: Findings) -> Report:
     wrongly = [job for job in set_aside if not _is_expected(account, findings, job)]
     stored = account.runs.keys() | dead.keys()
     done = account.done & account.told.keys()
-    return Report(
+    return Verdict(
         seed=plan.seed,
         jobs=plan.jobs,
         seconds=plan.seconds,
@@ -153,7 +153,7 @@ def _is_expected(account: Account, findings: Findings, job: str) -> bool:
     return findings.dead[job] == "failed" and findings.orders[order_id(job)].kind == "hopeless"
 
 
-def _is_excused(surprise: Surprise, outages: Sequence[Outage]) -> bool:
+def _is_excused(surprise: UnexpectedExit, outages: Sequence[Outage]) -> bool:
     """Tell whether it ended because the broker was gone: a worker that comes up then says so and ends."""
     return any(
         outage.at <= surprise.at and (outage.until is None or surprise.at <= outage.until + SETTLING)
@@ -165,7 +165,7 @@ def _distribution(counts: Iterable[int]) -> dict[int, int]:
     return dict(sorted(Counter(counts).items()))
 
 
-def lines(report: Report) -> list[Line]:
+def lines(report: Verdict) -> list[Line]:
     """Return the table."""
     rows = [
         Line("stored", str(report.told), f"confirmed to producers; {report.in_doubt} more in doubt, {report.refused} "

@@ -21,8 +21,8 @@ from dibs.model.url import of_file
 from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE, app, work
-from dibs.tools.demo.timeline import DRAWN, PLAIN, Timeline
-from dibs.tools.demo.verdict import RESTART_LIMITS, Ending, judge
+from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
+from dibs.tools.demo.verdict import RESTART_LIMITS, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
 from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
@@ -141,7 +141,7 @@ class _Play:
                 consumer.receive(0)  # puts back what killed workers held
         self._purge()  # what a demo left that was cut off
 
-    def _acts(self) -> Ending:
+    def _acts(self) -> FinalState:
         self._send_first()
         for _ in range(WORKERS):
             self._fleet.start()
@@ -159,7 +159,7 @@ class _Play:
         self._wait(lambda now: not now.lost, "some jobs did not finish")
         is_orderly = self._fleet.stop()
         self._say("all jobs done, workers stopped")
-        return Ending(self._count_left(), self._is_tree_gone(), is_orderly)
+        return FinalState(self._count_left(), self._is_tree_gone(), is_orderly)
 
     def _send_first(self) -> None:
         """Hand over while nobody but this process knows the broker, let go, and count anew."""
@@ -265,12 +265,12 @@ class _Play:
             f" {len(now.done):2} of {total} done   ", ("   ".join(doing), "2"),
         )  # fmt: skip
 
-    def _draw(self, ending: Ending) -> bool:
+    def _draw(self, ending: FinalState) -> bool:
         """Draw the picture and the table; tell whether every promise was kept."""
         history, screen = self._now(), self._screen
         glyphs = DRAWN if screen.has_drawing else PLAIN
         screen.line()
-        for line in Timeline(history, width=screen.width, glyphs=glyphs).lines():
+        for line in TextTimeline(history, width=screen.width, glyphs=glyphs).lines():
             screen.line(*line)
         screen.line()
         limit = RESTART_LIMITS["sqlite" if self._is_file else "amqp"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from dibs.app import Dibs
-from dibs.tools.harness.event_log import Pen
+from dibs.tools.harness.event_log import EventWriter
 
 #: Put before every name in the broker, so that the demo touches nothing of anybody else's.
 NAMESPACE = "dibs-demo"
@@ -13,7 +13,7 @@ QUEUE = "jobs"
 
 #: Who plays with a demo does not wait half a minute to hear that there is no server.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
-PEN = Pen.from_environment()
+PEN = EventWriter.from_environment()
 
 
 @app.on_start

@@ -39,7 +39,7 @@ DRAWN = Glyphs()
 PLAIN = Glyphs("=", "|", "-", ".", "^", "v", "X", "-", "+", "+", "-")
 
 
-class Timeline:
+class TextTimeline:
     """A history, drawn `width` columns wide."""
 
     def __init__(self, history: History, *, width: int, glyphs: Glyphs = DRAWN) -> None:

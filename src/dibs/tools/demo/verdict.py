@@ -15,7 +15,7 @@ RESTART_LIMITS = {"sqlite": 0.5, "amqp": 2.0}
 NEGLECT_LIMIT = 0.5
 
 
-class Ending(msgspec.Struct, frozen=True):
+class FinalState(msgspec.Struct, frozen=True):
     """How it looked when the workers had ended."""
 
     #: Messages that the broker still had, in whatever state.
@@ -26,7 +26,7 @@ class Ending(msgspec.Struct, frozen=True):
     is_orderly: bool
 
 
-def judge(history: History, ending: Ending, *, restart_limit: float) -> list[Line]:
+def judge(history: History, ending: FinalState, *, restart_limit: float) -> list[Line]:
     """Return the table."""
     return [
         _sent(history),
@@ -77,7 +77,7 @@ def _makespan(history: History) -> Line:
     return Line("total time", f"{history.makespan:.2f} s", note)
 
 
-def _ending(ending: Ending) -> Line:
+def _ending(ending: FinalState) -> Line:
     troubles = [
         text
         for text, is_true in (

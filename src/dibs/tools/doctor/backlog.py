@@ -8,10 +8,10 @@ from dibs.brokers.contract import QueueInfo
 from dibs.text.commands import command
 from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.overdue import waits_since
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     yield from _unconsumed(scene)
     yield from _unknown(scene)
@@ -19,7 +19,7 @@ def check(scene: Scene) -> Iterator[Finding]:
     yield from _overdue(scene)
 
 
-def _unconsumed(scene: Scene) -> Iterator[Finding]:
+def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
     served = {queue for worker in scene.workers for queue in worker.queues}
     for queue in scene.queues:
         waiting = queue.ready + (queue.delayed or 0)
@@ -45,7 +45,7 @@ def _unconsumed(scene: Scene) -> Iterator[Finding]:
             )
 
 
-def _stranded(scene: Scene, queue: QueueInfo) -> Finding | None:
+def _stranded(scene: DoctorSnapshot, queue: QueueInfo) -> Finding | None:
     """Return a finding if jobs wait in a queue that the app does not declare, so that no restart will run them."""
     if scene.tasks is None or queue.name in scene.named:
         return None
@@ -69,7 +69,7 @@ def _restore(task: str) -> str:
     return f"if the task was renamed or removed, register it with @app.task(name={task!r})"
 
 
-def _unknown(scene: Scene) -> Iterator[Finding]:
+def _unknown(scene: DoctorSnapshot) -> Iterator[Finding]:
     waiting = [(task, queue, number) for (queue, task), number in scene.backlog.counts.items() if task is not None]
     for task, queue, number in sorted(waiting):
         known = [worker.tasks for worker in scene.workers if queue in worker.queues]
@@ -89,7 +89,7 @@ def _unknown(scene: Scene) -> Iterator[Finding]:
         )
 
 
-def _stuck(scene: Scene) -> Iterator[Finding]:
+def _stuck(scene: DoctorSnapshot) -> Iterator[Finding]:
     for job in scene.stuck:
         seconds = (scene.now - waits_since(job)) // 1000
         yield Finding(
@@ -101,7 +101,7 @@ def _stuck(scene: Scene) -> Iterator[Finding]:
         )
 
 
-def _overdue(scene: Scene) -> Iterator[Finding]:
+def _overdue(scene: DoctorSnapshot) -> Iterator[Finding]:
     server = scene.facts.rabbitmq
     first = "first replay the jobs in dibs.dead, which count as missing; " if server and server.lost else ""
     for found in scene.overdue:

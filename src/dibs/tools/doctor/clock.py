@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: Clocks may differ by so many ms: records are as exact as a second, and on their way for a moment.
 _ALLOWED = 5000
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     for worker in scene.workers:
         ahead = max(worker.at, worker.started) - scene.now

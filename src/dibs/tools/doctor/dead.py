@@ -6,14 +6,14 @@ from collections import Counter
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding, count
-from dibs.tools.doctor.snapshot import MOST_JOBS, Scene
+from dibs.tools.doctor.snapshot import MOST_JOBS, DoctorSnapshot
 
 _HOUR = 3600 * 1000
 #: So many dead letters in an hour are worth a look, should they be so many times those of the hour before.
 _MANY, _TIMES = 10, 2
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     now = [job for job in scene.dead if (job.ended or 0) > scene.now - _HOUR]
     before = len(scene.dead) - len(now)
@@ -35,12 +35,12 @@ def check(scene: Scene) -> Iterator[Finding]:
     yield from _crashes(scene)
 
 
-def _inspect_and_replay(scene: Scene, queue: str, **filters: str) -> str:
+def _inspect_and_replay(scene: DoctorSnapshot, queue: str, **filters: str) -> str:
     replay = scene.command("dead replay", all=not filters, q=queue, **filters)
     return f"{scene.command('dead list', queue, **filters)}  # fix the cause, then: {replay}"
 
 
-def _letters(scene: Scene) -> Iterator[Finding]:
+def _letters(scene: DoctorSnapshot) -> Iterator[Finding]:
     for queue in scene.queues:
         if queue.dead:
             yield Finding(
@@ -52,7 +52,7 @@ def _letters(scene: Scene) -> Iterator[Finding]:
             )
 
 
-def _crashes(scene: Scene) -> Iterator[Finding]:
+def _crashes(scene: DoctorSnapshot) -> Iterator[Finding]:
     guilty = {job.id: job.task or "a plain message" for job in (*scene.waiting, *scene.dead) if job.crashes}
     if guilty:
         tasks = ", ".join(f"{task} ({number})" for task, number in Counter(guilty.values()).most_common(3))

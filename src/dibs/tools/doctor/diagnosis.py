@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 
 from dibs.tools.doctor import backlog, clock, dead, file, ledger, limits, rights, schedules, server, topology, workers
 from dibs.tools.doctor.finding import SEVERITIES, Finding
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-_CHECKS: tuple[Callable[[Scene], Iterable[Finding]], ...] = (
+_CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
     file.check,
     server.check,
     topology.check,
@@ -23,7 +23,7 @@ _CHECKS: tuple[Callable[[Scene], Iterable[Finding]], ...] = (
 )
 
 
-def diagnose(scene: Scene) -> list[Finding]:
+def diagnose(scene: DoctorSnapshot) -> list[Finding]:
     """Return what is wrong, the worst first."""
     found = [finding for check in _CHECKS for finding in check(scene)]
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))

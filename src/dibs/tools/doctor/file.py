@@ -9,7 +9,7 @@ from dibs.model.facts import FileFacts, StoreFacts
 from dibs.model.url import of_file
 from dibs.text.commands import shell, url_setting
 from dibs.tools.doctor.finding import Finding, count
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 _MIB = 1024 * 1024
 #: Free space below which hand-overs are about to fail, and below which it is time to look.
@@ -25,7 +25,7 @@ _GO_ON = "sed 's/^ROLLBACK; -- due to errors$/COMMIT;/'"
 _STRANGE = '"UPDATE dibs_jobs SET state = 0 WHERE state NOT BETWEEN 0 AND 5"'
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     store = scene.facts.store
     if store is None:
@@ -47,7 +47,7 @@ def check(scene: Scene) -> Iterator[Finding]:
     yield from _rows(store)
 
 
-def _mend(scene: Scene, store: StoreFacts) -> str:
+def _mend(scene: DoctorSnapshot, store: StoreFacts) -> str:
     """Return what mends a file that is of no use as it is."""
     if store.is_missing:
         return f"{scene.worker_command()}  # creates it; or set {url_setting()} to the right file"
@@ -78,7 +78,7 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
         )
 
 
-def _schema(scene: Scene, store: StoreFacts) -> Iterator[Finding]:
+def _schema(scene: DoctorSnapshot, store: StoreFacts) -> Iterator[Finding]:
     if store.trouble is not None or store.schema == store.known_schema:
         return
     if store.schema is None:

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 from dibs.model.facts import Difference, ServerFacts
 from dibs.tools.doctor.finding import Finding, delete_queue
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: What in a URL limits the ledger, by the argument that it becomes.
 _OPTIONS = {"x-max-age": "ledger_age", "x-max-length-bytes": "ledger_bytes"}
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     server = scene.facts.rabbitmq
     if server is not None and not server.is_fresh:

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from dibs.brokers.gate import GateReport
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.finding import Finding, count, list_names
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings, and a reminder of each number that was set by hand."""
     yield from check_gate(
         scene.gate, scene.workers if scene.facts.has_workers else None, is_used=scene.has_gated_tasks

@@ -23,7 +23,7 @@ _MOST_JOBS, _LONGEST_LISTING = 20_000, 3.0
 _PAUSE = 1.1
 
 
-class Overdue(msgspec.Struct, frozen=True, kw_only=True):
+class MissingJobs(msgspec.Struct, frozen=True, kw_only=True):
     """The missing jobs of one queue."""
 
     queue: str
@@ -41,7 +41,7 @@ def waits_since(job: JobInfo) -> int:
     return max(job.enqueued or 0, job.due or 0)
 
 
-def compare(jobs: Iterable[JobInfo], queue: QueueInfo, workers: Sequence[WorkerInfo], now: int) -> Overdue | None:
+def compare(jobs: Iterable[JobInfo], queue: QueueInfo, workers: Sequence[WorkerInfo], now: int) -> MissingJobs | None:
     """Return how many more overdue jobs the ledger has than the queue and its workers can account for."""
     if queue.delayed is not None:
         return None  # this broker counts the ledger's own rows
@@ -59,10 +59,12 @@ def compare(jobs: Iterable[JobInfo], queue: QueueInfo, workers: Sequence[WorkerI
         return None
     oldest = min(late, key=waits_since)
     is_empty = not (queue.ready or unlisted)
-    return Overdue(queue=queue.name, count=count, oldest=oldest, is_queue_empty=is_empty, has_worker=bool(serving))
+    return MissingJobs(
+        queue=queue.name, count=count, oldest=oldest, is_queue_empty=is_empty, has_worker=bool(serving)
+    )
 
 
-def find_overdue(broker: Broker, names: Sequence[str], now: int) -> list[Overdue]:
+def find_overdue(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
     """Return the missing jobs of these queues, which are available or deleted. Two looks must agree."""
     first = _look(broker, names, now)
     if not first:
@@ -71,7 +73,7 @@ def find_overdue(broker: Broker, names: Sequence[str], now: int) -> list[Overdue
     return _look(broker, [each.queue for each in first], now)
 
 
-def _look(broker: Broker, names: Sequence[str], now: int) -> list[Overdue]:
+def _look(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
     """Count before and after reading the ledger, so that a job that moves meanwhile is counted at least once."""
     waited = [name for name, since in broker.ledger.ready_since(names).items() if since < now - _LATE]
     if not waited:

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from dibs.model.facts import Denial, ServerFacts
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     server = scene.facts.rabbitmq
     if server is None:
@@ -43,7 +43,7 @@ def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
     return denial.right == "configure" and not denial.name.startswith(own)
 
 
-def _line(scene: Scene, server: ServerFacts) -> str:
+def _line(scene: DoctorSnapshot, server: ServerFacts) -> str:
     """Return the command that gives a worker what it needs, and no more."""
     dibs = re.escape(f"{server.prefix}dibs")
     names = sorted(re.escape(server.prefix + queue) for queue in scene.named)

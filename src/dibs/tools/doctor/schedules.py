@@ -11,14 +11,14 @@ from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_time, status_of
 from dibs.text.commands import command
 from dibs.tools.doctor.finding import Finding, count, list_names
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 #: The most names in one suggested command.
 _MOST_REMOVED = 10
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
     enabled = [each for each in scene.schedules if not each.is_paused]
     overdue: defaultdict[str, list[ScheduleInfo]] = defaultdict(list)
@@ -52,7 +52,7 @@ def check(scene: Scene) -> Iterator[Finding]:
         yield from report_too_old(scene.workers, "schedules", "They enqueue no ticks.")
 
 
-def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
+def _overdue(scene: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
     _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
     mend = _mend_idle(scene, schedules)
     if all(map(is_too_old, scene.workers)):
@@ -74,7 +74,7 @@ def _overdue(scene: Scene, queue: str, schedules: Sequence[ScheduleInfo]) -> Fin
     )
 
 
-def _mend_idle(scene: Scene, schedules: Sequence[ScheduleInfo]) -> str:
+def _mend_idle(scene: DoctorSnapshot, schedules: Sequence[ScheduleInfo]) -> str:
     """Return a command that the present app accepts. A stored schedule can name a queue of an earlier deployment."""
     if scene.tasks is None:
         return scene.worker_command(schedules[0].queue)
@@ -86,7 +86,7 @@ def _mend_idle(scene: Scene, schedules: Sequence[ScheduleInfo]) -> str:
     return f"{remove}  # not declared by this app; if another app declares them, start its worker instead"
 
 
-def _mend_failing(scene: Scene, kind: str, schedule: ScheduleInfo) -> str:
+def _mend_failing(scene: DoctorSnapshot, kind: str, schedule: ScheduleInfo) -> str:
     queue = schedule.queue
     if kind == "skipping" and any(each.name == queue and each.is_paused for each in scene.queues):
         return scene.command("resume", queue)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dibs.model.facts import PolicyFacts, ServerFacts
 from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: The oldest version that dibs is tested with, and the first that knows a limit on running times of a queue's own.
 _OLDEST, _OWN_LIMIT = (3, 10), (3, 12)
@@ -34,7 +34,7 @@ _DROPPING = {
 }
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     server = scene.facts.rabbitmq
     if server is None:

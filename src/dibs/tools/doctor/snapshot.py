@@ -17,7 +17,7 @@ from dibs.model.facts import Facts
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
-from dibs.tools.doctor.overdue import Overdue, find_overdue, waits_since
+from dibs.tools.doctor.overdue import MissingJobs, find_overdue, waits_since
 
 #: So many jobs of a kind are looked at, the newest first.
 MOST_JOBS = 1000
@@ -35,7 +35,7 @@ _RUNNING: frozenset[Status] = frozenset({"running"})
 _OVER: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
 
-class Scene(msgspec.Struct, frozen=True, kw_only=True):
+class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """What is known at one moment. Empty where it could not be asked for."""
 
     facts: Facts
@@ -67,7 +67,7 @@ class Scene(msgspec.Struct, frozen=True, kw_only=True):
     #: Jobs that wait though a worker could run them, the oldest of each queue.
     stuck: list[JobInfo] = []
     #: Jobs that have been ready for a long time and are in no queue.
-    overdue: list[Overdue] = []
+    overdue: list[MissingJobs] = []
     #: Jobs that died in the last two hours.
     dead: list[JobInfo] = []
     #: Jobs that were started in the last two hours.
@@ -102,7 +102,7 @@ def gather(
     has_gated_tasks: bool = False,
     schedules: Sequence[Definition] = (),
     is_deep: bool = False,
-) -> Scene:
+) -> DoctorSnapshot:
     """Look at everything.
 
     Args:
@@ -120,7 +120,7 @@ def gather(
         BrokerError: the broker can't be reached.
     """
     facts = broker.examine(queues, is_deep=is_deep)
-    scene = Scene(
+    scene = DoctorSnapshot(
         facts=facts,
         now=time.time_ns() // 1_000_000,
         version=version,
@@ -140,19 +140,19 @@ def gather(
     return scene
 
 
-def _ask_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     if not scene.facts.has_queues:
         return scene
     return msgspec.structs.replace(scene, queues=broker.queues(names))
 
 
-def _ask_former_queues(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_former_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     """Add the queues that only waiting jobs name, because RabbitMQ cannot list them."""
     others = {queue for queue, _ in scene.backlog.counts} - {queue.name for queue in scene.queues}
     return _ask_queues(scene, broker, [*names, *others]) if others else scene
 
 
-def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_workers(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     if not scene.facts.has_workers:
         return scene
@@ -163,12 +163,12 @@ def _ask_workers(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
         return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, str(error)])
 
 
-def _ask_gate(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     return msgspec.structs.replace(scene, gate=broker.gate.report()) if scene.facts.has_queues else scene
 
 
-def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_schedules(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     try:
         records = broker.schedules.read() if scene.facts.has_queues else []
@@ -185,7 +185,7 @@ def _ask_schedules(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     return msgspec.structs.replace(scene, schedules=describe(broker if has_ledger else None, records, {}))
 
 
-def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     if not scene.facts.has_jobs:
         return scene
@@ -220,7 +220,7 @@ def _ask_jobs(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
     )
 
 
-def _ask_overdue(scene: Scene, broker: Broker, names: Sequence[str]) -> Scene:
+def _ask_overdue(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     """Compare the ledger with the queues, if all that can hold a job could be counted."""
     server, facts = scene.facts.rabbitmq, scene.facts
     if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
@@ -243,7 +243,7 @@ def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
     return broker.ledger.jobs(selection, limit=MOST_JOBS).jobs
 
 
-def _find_stuck(scene: Scene, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
+def _find_stuck(scene: DoctorSnapshot, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
     """Return the oldest job of each queue that waits while a worker is idle there, and still so a moment later."""
     paused = {queue.name for queue in scene.queues if queue.is_paused}
     oldest: dict[str, JobInfo] = {}

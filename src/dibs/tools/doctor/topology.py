@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dibs.model.facts import Difference, ServerFacts
 from dibs.model.names import DEAD_SUFFIX
 from dibs.tools.doctor.finding import Finding, count, delete_queue
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: What a queue lacks that has another value of an argument.
 _LACKS = {
@@ -18,7 +18,7 @@ _CLASSIC = "A classic queue is not replicated, does not count worker crashes, an
 _ELSE = "dibs uses it as it is, but would declare it differently on a new server."
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     server = scene.facts.rabbitmq
     if server is None:

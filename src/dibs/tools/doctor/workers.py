@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.finding import Finding, count, list_names
-from dibs.tools.doctor.snapshot import Scene
+from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: So many workers are named at the most.
 _NAMED = 3
@@ -29,7 +29,7 @@ def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str) -> Ite
         )
 
 
-def check(scene: Scene) -> Iterator[Finding]:
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
     """Yield what is wrong."""
     yield from _stopped_parts(scene.workers)
     others = [worker for worker in scene.workers if worker.version != scene.version]

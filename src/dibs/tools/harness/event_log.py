@@ -39,7 +39,7 @@ def environment(directory: Path, number: int) -> dict[str, str]:
     return {_DIRECTORY: str(directory), _NUMBER: str(number)}
 
 
-class Pen:
+class EventWriter:
     """Writes for one process, into a file that is made at the first event."""
 
     def __init__(self, directory: Path, number: int) -> None:
@@ -49,7 +49,7 @@ class Pen:
         self.number = number
 
     @classmethod
-    def from_environment(cls) -> Pen:
+    def from_environment(cls) -> EventWriter:
         """Return the pen that `environment` tells of. A process that was told of none can't write."""
         return cls(Path(os.environ.get(_DIRECTORY, os.devnull)), int(os.environ.get(_NUMBER, "0")))
 

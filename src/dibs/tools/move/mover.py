@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 
 from dibs.brokers.contract import Broker, Queue
-from dibs.brokers.move_contract import Movable, MoveState, Piece, Sink, Source
+from dibs.brokers.move_contract import Movable, MoveItem, MoveSink, MoveSource, MoveState
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
 from dibs.tools.move.schedules import move_schedules
-from dibs.tools.move.tally import Refused, Tally
+from dibs.tools.move.tally import MoveCounts, Refused
 
 #: Ready ones a second time: what was delayed may have become ready while the delayed were on their way.
 _ORDER: tuple[MoveState, ...] = ("ready", "delayed", "ready", "dead")
@@ -31,8 +31,8 @@ class Mover:
         target: Broker,
         *,
         types: Mapping[str, Queue],
-        on_doubt: Callable[[Sequence[Piece]], None],
-        on_progress: Callable[[Tally], None],
+        on_doubt: Callable[[Sequence[MoveItem]], None],
+        on_progress: Callable[[MoveCounts], None],
     ) -> None:
         """Touch nothing yet.
 
@@ -54,7 +54,7 @@ class Mover:
         self._on_doubt, self._on_progress = on_doubt, on_progress
         self._made: set[str] = set()
         self._stopped = threading.Event()
-        self.tally = Tally()
+        self.tally = MoveCounts()
 
     def stop(self) -> None:
         """End after the batch that is under way. May be called from a signal handler."""
@@ -86,7 +86,7 @@ class Mover:
             follows: go on until `stop`.
 
         Raises:
-            BrokerError: it can't go on. All that was not carried is in the source, or in `Tally.in_doubt`.
+            BrokerError: it can't go on. All that was not carried is in the source, or in `MoveCounts.in_doubt`.
             UnknownQueue, UsageError: as `look` does; and what runs is to be waited for but can't be counted.
         """
         with closing(_source(self._origin)) as source, closing(_sink(self._target)) as sink:
@@ -121,7 +121,7 @@ class Mover:
                 queues = sorted(source.queues(names))
                 self.tally.schedules += move_schedules(self._origin, self._target, queues, copies_declared=False)
 
-    def _round(self, source: Source, sink: Sink, queues: Sequence[str]) -> bool:
+    def _round(self, source: MoveSource, sink: MoveSink, queues: Sequence[str]) -> bool:
         """Carry what is there now; tell whether to stop."""
         for state in _ORDER:
             with closing(source.take(queues, state)) as batches:
@@ -142,7 +142,7 @@ class Mover:
         for name, running in self._origin.gate.overrides().items():
             self._target.gate.override(name, running)
 
-    def _carry(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None) -> None:
+    def _carry(self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None) -> None:
         self._make_queues(pieces)
         rest = self._settle_doubts(source, sink, pieces, state)
         if rest:
@@ -150,8 +150,8 @@ class Mover:
         self._on_progress(self.tally)
 
     def _settle_doubts(
-        self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None
-    ) -> Sequence[Piece]:
+        self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None
+    ) -> Sequence[MoveItem]:
         """Let go of those that are in the target already; return the others, and name those that may be."""
         doubtful = [piece for piece in pieces if piece.is_doubtful]
         if not doubtful:
@@ -168,7 +168,7 @@ class Mover:
             self.tally.possibly_twice += [piece.id for piece in unknown]
         return rest
 
-    def _store(self, source: Source, sink: Sink, pieces: Sequence[Piece], state: MoveState | None) -> None:
+    def _store(self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None) -> None:
         pieces = self._refuse(source, pieces, {piece.id: piece.flaw for piece in pieces if piece.flaw})
         if not pieces:
             return
@@ -186,7 +186,9 @@ class Mover:
             raise
         self._finish(source, sink, self._refuse(source, pieces, refused), state)
 
-    def _refuse(self, source: Source, pieces: Sequence[Piece], refused: Mapping[str, str]) -> Sequence[Piece]:
+    def _refuse(
+        self, source: MoveSource, pieces: Sequence[MoveItem], refused: Mapping[str, str]
+    ) -> Sequence[MoveItem]:
         """Leave the refused pieces in the source and report them. Return the others."""
         for piece in pieces:
             if piece.id in refused:
@@ -194,7 +196,9 @@ class Mover:
         source.give_back([piece for piece in pieces if piece.id in refused])
         return [piece for piece in pieces if piece.id not in refused]
 
-    def _finish(self, source: Source, sink: Sink, stored: Sequence[Piece], state: MoveState | None) -> None:
+    def _finish(
+        self, source: MoveSource, sink: MoveSink, stored: Sequence[MoveItem], state: MoveState | None
+    ) -> None:
         if not stored:
             return
         try:
@@ -204,17 +208,17 @@ class Mover:
             raise
         self.tally.count(self.tally.moved, stored, state)
 
-    def _let_go(self, source: Source, sink: Sink, stored: Sequence[Piece]) -> None:
+    def _let_go(self, source: MoveSource, sink: MoveSink, stored: Sequence[MoveItem]) -> None:
         """Remove from the source what the target has, and carry along that it was cancelled meanwhile."""
         if cancelled := source.let_go(stored):
             self._target.cancel(cancelled)
         sink.forget(stored)
 
-    def _leave(self, source: Source, pieces: Sequence[Piece]) -> None:
+    def _leave(self, source: MoveSource, pieces: Sequence[MoveItem]) -> None:
         source.leave_in_doubt(pieces)
         self.tally.in_doubt += [piece.id for piece in pieces]
 
-    def _make_queues(self, pieces: Sequence[Piece]) -> None:
+    def _make_queues(self, pieces: Sequence[MoveItem]) -> None:
         """Make the queues that pieces go to; one of plain messages as strangers make theirs."""
         for piece in pieces:
             name = piece.message.queue
@@ -224,16 +228,16 @@ class Mover:
                 self._made.add(name)
 
 
-def _check_apart(origin: Broker, source: Source, sink: Sink) -> None:
+def _check_apart(origin: Broker, source: MoveSource, sink: MoveSink) -> None:
     if sink.is_at(source.place):
         raise UsageError(f"Both URLs lead to {origin.location}: there is nothing to move.")
 
 
-def _source(broker: Broker) -> Source:
+def _source(broker: Broker) -> MoveSource:
     assert isinstance(broker, Movable)  # checked when the mover was made
     return broker.source()
 
 
-def _sink(broker: Broker) -> Sink:
+def _sink(broker: Broker) -> MoveSink:
     assert isinstance(broker, Movable)
     return broker.sink()

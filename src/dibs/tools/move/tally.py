@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.move_contract import MoveState, Piece
+from dibs.brokers.move_contract import MoveItem, MoveState
 
 #: In the order in which they are shown.
 STATES: tuple[MoveState, ...] = ("ready", "delayed", "dead")
@@ -22,7 +22,7 @@ class Refused(msgspec.Struct, frozen=True):
     why: str
 
 
-class Tally:
+class MoveCounts:
     """Counts what one mover does."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class Tally:
         return self.moved.total() + self.arrived.total()
 
     def count(
-        self, counter: Counter[tuple[str, MoveState]], pieces: Sequence[Piece], state: MoveState | None
+        self, counter: Counter[tuple[str, MoveState]], pieces: Sequence[MoveItem], state: MoveState | None
     ) -> None:
         """Count pieces of that state; None: of whatever state each has."""
         counter.update((piece.message.queue, state or state_of(piece)) for piece in pieces)
@@ -68,7 +68,7 @@ class Tally:
         ]
 
 
-def state_of(piece: Piece) -> MoveState:
+def state_of(piece: MoveItem) -> MoveState:
     """Return the state in which a piece will be stored, but for the time that it takes."""
     if piece.letter is not None:
         return "dead"

@@ -14,7 +14,7 @@ from dibs.tools.top.drawing import draw, page_rows
 from dibs.tools.top.key_bindings import press
 from dibs.tools.top.panes import rows
 from dibs.tools.top.poller import OperationResult, Poller, PollerEvent, Trouble
-from dibs.tools.top.snapshot import Look, look, rates, recent
+from dibs.tools.top.snapshot import TopSnapshot, look, rates, recent
 from dibs.tools.top.terminal import Terminal
 from dibs.tools.top.view import PANES, UiState, View
 
@@ -46,7 +46,7 @@ class Live:
         self._interval = interval
         self._location = one_line(app.broker.location)
         self._state = UiState(tags=tags, pane="failures" if tags else "queues")
-        self._looks: list[Look] = []
+        self._looks: list[TopSnapshot] = []
         self._trouble = ""
         self._heard = time.monotonic()
         self._poller = Poller(app, tags, interval, terminal.wake)
@@ -70,7 +70,7 @@ class Live:
 
     def _hear(self, news: PollerEvent) -> None:
         match news:
-            case Look():
+            case TopSnapshot():
                 self._looks = recent([*self._looks, news])
                 self._trouble = ""
             case Trouble(text):

@@ -17,7 +17,7 @@ from dibs.errors import DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 from dibs.tools.top.cells import one_line
-from dibs.tools.top.snapshot import Look, look
+from dibs.tools.top.snapshot import TopSnapshot, look
 from dibs.tools.top.view import Operation
 
 #: Seconds between two looks at the most, while the broker can't be asked.
@@ -37,7 +37,7 @@ class OperationResult(msgspec.Struct, frozen=True):
 
 
 #: An exception among these is a bug in dibs.
-PollerEvent = Look | Trouble | OperationResult | Exception
+PollerEvent = TopSnapshot | Trouble | OperationResult | Exception
 
 
 class Poller:

@@ -48,7 +48,7 @@ class FoundJob(msgspec.Struct, frozen=True):
     gist: str
 
 
-class Look(msgspec.Struct, frozen=True, kw_only=True):
+class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """One look at everything. Times are ms since 1970."""
 
     at: int
@@ -95,7 +95,7 @@ class Rates(msgspec.Struct, frozen=True):
         return Pace(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
 
 
-def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> Look:
+def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnapshot:
     """Query everything that is shown, including the jobs with these tags."""
     broker, page = app.broker, Page([], None)
     workers: Sequence[WorkerInfo] = ()
@@ -117,7 +117,7 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> Look:
     queues = app.control.queues(workers=workers)
     if not (queues or app.queue_names) and not broker.capabilities.lists_queues and not note:
         note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
-    return Look(
+    return TopSnapshot(
         at=now(),
         queues=queues,
         workers=workers,
@@ -159,7 +159,7 @@ def _gist(failure: Failure) -> str:
     return one_line(said if failure.reason in {None, "failed"} else f"{failure.reason}: {said}")
 
 
-def recent(looks: Iterable[Look]) -> list[Look]:
+def recent(looks: Iterable[TopSnapshot]) -> list[TopSnapshot]:
     """Return the looks that speed is told from: those of the last seconds, and two at least."""
     kept = list(looks)
     while len(kept) > 2 and kept[-1].at - kept[1].at >= _WINDOW:
@@ -167,7 +167,7 @@ def recent(looks: Iterable[Look]) -> list[Look]:
     return kept
 
 
-def rates(looks: Sequence[Look]) -> Rates:
+def rates(looks: Sequence[TopSnapshot]) -> Rates:
     """Return how fast things went from the first of these looks to the last one."""
     if len(looks) < 2 or looks[-1].at <= looks[0].at:
         return Rates()
@@ -183,7 +183,7 @@ def rates(looks: Sequence[Look]) -> Rates:
     return Rates(paces, {name: count / seconds for name, count in _done(looks[0], last).items()}, changes)
 
 
-def _done(first: Look, last: Look) -> dict[str, int]:
+def _done(first: TopSnapshot, last: TopSnapshot) -> dict[str, int]:
     """Return how many jobs were done from one look to the other, by queue, where that can be told."""
     if last.at - first.at > _BACK - MINUTE or not last.has_ledger:
         return {}

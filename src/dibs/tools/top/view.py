@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from dibs.tools.top.snapshot import Look, Rates
+from dibs.tools.top.snapshot import Rates, TopSnapshot
 
 #: The panes, from top to bottom.
 Pane = Literal["queues", "workers", "failures"]
@@ -68,7 +68,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     #: In ms since 1970.
     now: int
     #: None: there has been no answer yet.
-    look: Look | None
+    look: TopSnapshot | None
     rates: Rates = Rates()
     state: UiState = UiState()
     #: Why the broker can't be asked; "": it can.

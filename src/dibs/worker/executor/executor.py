@@ -21,7 +21,7 @@ from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
 from dibs.worker.executor.joblog import listen, name_isolated_loggers
 from dibs.worker.executor.leftovers import Leftovers
-from dibs.worker.executor.notes import Teller
+from dibs.worker.executor.notes import ProgressSender
 from dibs.worker.executor.watch import FunctionWatch, Interrupter
 from dibs.worker.frames import Ready, Setup, Start, StartFailed, TimerStarted
 
@@ -45,7 +45,7 @@ class Executor:
         #: The gevent module, if the slots are greenlets.
         self.gevent: Any = None
         self.alarms = Alarms()
-        self.teller = Teller(line, self.alarms)
+        self.teller = ProgressSender(line, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
         self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
         self._schedules = app.schedules._pack()  # noqa: SLF001

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from dibs.outcome import Outcome
 from dibs.text.logformat import one_line
 from dibs.worker.frames import (
-    Cancel,
+    CancelRuns,
     Finished,
     Frame,
     FrameReader,
@@ -131,7 +131,7 @@ class SupervisorLine:
                     self.is_stopped = True
                 case Lost(numbers=numbers):
                     self.lost = frozenset(numbers)
-                case Cancel(numbers=numbers):
+                case CancelRuns(numbers=numbers):
                     self.cancelled = frozenset(numbers)
                     self.on_cancel()
                 case Keep():

@@ -25,7 +25,7 @@ from dibs.outcome import Outcome
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Traced
 from dibs.worker.frames import Lingering
-from dibs.worker.orphans import Member, find_group, ticks_since_boot
+from dibs.worker.orphans import GroupProcess, find_group, ticks_since_boot
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -45,7 +45,7 @@ class _Started:
     def __init__(self) -> None:
         self.calls: set[Future[Any]] = set()
         self.threads: set[ref[threading.Thread]] = set()
-        #: When it first started a process, in the unit of `Member.started`.
+        #: When it first started a process, in the unit of `GroupProcess.started`.
         self.first_process: int | None = None
 
 
@@ -111,7 +111,7 @@ class Leftovers:
                     return f"process {member.program}"
         return None
 
-    def _may_own(self, started: _Started, pid: int, group: dict[int, Member]) -> bool:
+    def _may_own(self, started: _Started, pid: int, group: dict[int, GroupProcess]) -> bool:
         """Tell whether a process may be this run's. An orphan may be any run's."""
         while pid in group and pid not in self._owners:
             pid = group[pid].parent

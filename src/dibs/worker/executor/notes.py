@@ -17,7 +17,7 @@ from dibs.outcome import LOG_LINES
 from dibs.text.logformat import one_line
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.frames import Said
+from dibs.worker.frames import ProgressFrame
 
 #: Seconds between two times at which runs are told of.
 _INTERVAL = 0.25
@@ -55,14 +55,14 @@ class Notes:
         """Whether something was said that was not told yet."""
         return bool(self._progress) or self._has_lines
 
-    def take(self, now: float) -> Said | None:
+    def take(self, now: float) -> ProgressFrame | None:
         """Return what there is to tell by now; None: nothing, or it is too early for it."""
         log = None
         if self._has_lines and now >= self._log_due:
             self._has_lines, self._log_due = False, now + _LOG_INTERVAL
             log = self.lines
         progress = self.take_progress()
-        return None if log is None and progress is None else Said(self._number, Note(progress, log))
+        return None if log is None and progress is None else ProgressFrame(self._number, Note(progress, log))
 
     def take_progress(self) -> Progress | None:
         """Return how far it said it is; None: nothing new."""
@@ -73,7 +73,7 @@ class Notes:
         return Progress(done, total, one_line(note))
 
 
-class Teller:
+class ProgressSender:
     """Tells the supervisor what all runs of an executor say, on the alarms' thread. Shared by threads."""
 
     def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:

@@ -21,8 +21,8 @@ from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
-from dibs.worker.executor.notes import Notes, Teller
-from dibs.worker.frames import Overdue, Said, Worn
+from dibs.worker.executor.notes import Notes, ProgressSender
+from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import TIMEOUT_PATIENCE
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ _AWAITS = "a job waits for another without a timeout, which can deadlock the wor
 class ExecutorWatch:
     """Surrounds a run of any kind."""
 
-    def __init__(self, line: SupervisorLine, teller: Teller, number: int, message: Message) -> None:
+    def __init__(self, line: SupervisorLine, teller: ProgressSender, number: int, message: Message) -> None:
         self._line = line
         self._teller = teller
         self._number = number
@@ -93,7 +93,7 @@ class ExecutorWatch:
         if notes is None:
             return []
         if (progress := self._teller.end(notes)) is not None:
-            self._line.send(Said(self._number, Note(progress)))
+            self._line.send(ProgressFrame(self._number, Note(progress)))
         return notes.lines
 
     def _open_notes(self) -> Notes:
@@ -122,7 +122,7 @@ class FunctionWatch(ExecutorWatch):
     def __init__(
         self,
         line: SupervisorLine,
-        teller: Teller,
+        teller: ProgressSender,
         number: int,
         message: Message,
         interrupter: Interrupter,
@@ -174,7 +174,7 @@ class FunctionWatch(ExecutorWatch):
             if self.sent is not None:
                 self.is_cancelled = self.sent is JobCancelled
                 if interrupter.wears_out:
-                    self._line.send(Worn())
+                    self._line.send(RecycleRequest())
 
     def interrupt(self, kind: type[BaseException]) -> None:
         """Have `kind` raised in the function, unless something else is already. Any thread may ask for it."""

@@ -27,7 +27,7 @@ from dibs.worker.supervisor.report import ids, report
 from dibs.worker.supervisor.scheduling import Scheduling
 
 if TYPE_CHECKING:
-    from dibs.metrics.tally import Tally
+    from dibs.metrics.tally import OutcomeCounters
 
 log = logging.getLogger("dibs.worker")
 
@@ -52,7 +52,7 @@ class BrokerClient:
         #: The number of outcomes of each kind. A requeue without a run does not count.
         self.ended: Counter[type[Outcome]] = Counter()
         #: Counts the stored outcomes if metrics are served.
-        self.tally: Tally | None = None
+        self.tally: OutcomeCounters | None = None
         self._complaint_due = 0.0
         self._on_dead: Sequence[DeathHandler] = ()
         #: While the broker refuses: nothing is received, and outcomes are kept.

@@ -17,7 +17,7 @@ from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
 from dibs.worker.frames import (
     WAKING,
-    Cancel,
+    CancelRuns,
     Frame,
     FrameReader,
     Keep,
@@ -31,8 +31,8 @@ from dibs.worker.frames import (
 )
 from dibs.worker.memory import resident_bytes
 from dibs.worker.orphans import find_group
-from dibs.worker.supervisor.group_kill import Lifeline
-from dibs.worker.supervisor.prefetch import Window
+from dibs.worker.supervisor.group_kill import GroupKill
+from dibs.worker.supervisor.prefetch import PrefetchWindow
 
 log = logging.getLogger("dibs.worker")
 
@@ -56,7 +56,7 @@ class Child:
         self._permits, self._permit_writer = os.pipe()
         os.set_blocking(self._permits, False)
         os.set_blocking(self._permit_writer, False)
-        self._lifeline = Lifeline()
+        self._lifeline = GroupKill()
         try:
             # In a session of its own: Ctrl-C at the terminal is the supervisor's alone. -P: a file of the user's
             # named like a module of the standard library must not shadow it while the executor starts.
@@ -89,7 +89,7 @@ class Child:
         #: Jobs in the outbox whose permits were not sent.
         self._unpermitted = 0
         #: How much it may have.
-        self.window = Window(setup.slots)
+        self.window = PrefetchWindow(setup.slots)
         self._slots = setup.slots
         #: What the bodies that it has weigh.
         self._body_bytes = 0
@@ -258,7 +258,7 @@ class Child:
     def cancel(self, numbers: Collection[int], deadline: float) -> None:
         """Have these runs ended, until then."""
         self.cancelled |= dict.fromkeys(numbers, deadline)
-        self.post(Cancel(list(self.cancelled)))
+        self.post(CancelRuns(list(self.cancelled)))
         self._wake_at = 0.0
 
     @property
@@ -357,7 +357,7 @@ class Child:
                 self.pid,
             )
 
-    def reap(self, *, is_waiting: bool = False) -> Death | None:
+    def reap(self, *, is_waiting: bool = False) -> ExecutorExit | None:
         """Return how it died, or None if it lives. Its process group is killed before it is reaped.
 
         While it is a zombie its number can't be given to a stranger, so the kill hits only its own.
@@ -369,7 +369,7 @@ class Child:
         _, status, usage = os.wait4(self.pid, 0)
         self._process.returncode = os.waitstatus_to_exitcode(status)
         peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-        return Death(self._process.returncode, peak)
+        return ExecutorExit(self._process.returncode, peak)
 
     @property
     def memory_bytes(self) -> int:
@@ -384,7 +384,7 @@ class Child:
         self._lifeline.close()
 
 
-class Death:
+class ExecutorExit:
     """How an executor ended."""
 
     def __init__(self, code: int, peak_bytes: int) -> None:

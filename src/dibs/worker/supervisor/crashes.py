@@ -17,7 +17,7 @@ import msgspec
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, RetryIn, Run
 from dibs.worker.frames import TimerStarted
-from dibs.worker.supervisor.child import Death
+from dibs.worker.supervisor.child import ExecutorExit
 
 #: After so many crashes a job is set aside.
 CRASH_LIMIT = 3
@@ -45,7 +45,7 @@ _APART = (1.0, 3.0)
 KEPT_FREE = 5.0
 
 
-def judge_death(delivery: Delivery, death: Death, run: Run) -> Outcome:
+def judge_death(delivery: Delivery, death: ExecutorExit, run: Run) -> Outcome:
     """Return what is to become of a job that killed its executor."""
     return _crashed(delivery, f"The executor died while it ran this job: {death}.", 0.0, run)
 

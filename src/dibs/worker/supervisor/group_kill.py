@@ -19,7 +19,7 @@ _PER_EXECUTOR = 5
 _SPARE = 256
 
 
-class Lifeline:
+class GroupKill:
     """Ties one process group to this process."""
 
     def __init__(self) -> None:

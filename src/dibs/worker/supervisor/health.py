@@ -18,7 +18,7 @@ from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import measure_schedules
-from dibs.metrics.tally import Tally
+from dibs.metrics.tally import OutcomeCounters
 from dibs.model.message import now_ms
 from dibs.process.cache import Cached
 from dibs.worker.frames import Ready
@@ -53,7 +53,7 @@ class Health:
     def know(self, ready: Ready) -> None:
         """Learn what the app is that is connected now, and have its outcomes counted."""
         self._depths = QueueCounts(ready, self._client.queues)
-        self._client.tally = Tally(ready.tasks)
+        self._client.tally = OutcomeCounters(ready.tasks)
 
     def turn(self) -> None:
         """Note that the supervisor's loop turns."""

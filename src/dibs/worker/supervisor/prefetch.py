@@ -20,7 +20,7 @@ _FADING = 1 - 1 / EVIDENCE
 MOST = 256
 
 
-class Window:
+class PrefetchWindow:
     """The size of one executor's share. Times are those of `time.monotonic()`."""
 
     def __init__(self, slots: int) -> None:

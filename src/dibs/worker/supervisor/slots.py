@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, Released
-from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.child import Child, ExecutorExit
 from dibs.worker.supervisor.crashes import KEPT_FREE, OF_DEATHS, judge_death, judge_return, put_off
 
 Ended = tuple[Delivery, Outcome]
@@ -120,7 +120,7 @@ class Slots:
             self.start_suspects()
         return delivery
 
-    def bury(self, child: Child, death: Death) -> list[Ended]:
+    def bury(self, child: Child, death: ExecutorExit) -> list[Ended]:
         """Take a dead executor out; return what came of the jobs that it ran, as far as that is known.
 
         One that was alone has killed it. With several, all are suspect: each of them then runs alone. What was to be

@@ -26,20 +26,20 @@ from dibs.worker.frames import (
     Lingering,
     Overdue,
     OverMemory,
+    ProgressFrame,
     Ready,
-    Said,
+    RecycleRequest,
     Setup,
     StartFailed,
     TimerStarted,
     Warned,
-    Worn,
 )
 from dibs.worker.options import WorkerOptions
 from dibs.worker.orphans import reap_orphans
 from dibs.worker.supervisor.activity import Activity
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child, Death
+from dibs.worker.supervisor.child import Child, ExecutorExit
 from dibs.worker.supervisor.group_kill import allow_descriptors
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
@@ -225,13 +225,13 @@ class Supervisor:
         match frame:
             case TimerStarted():
                 self._watchdog.begin(child, frame)
-            case Said(number=number, note=note):
+            case ProgressFrame(number=number, note=note):
                 self._collector.hear(child, number, note)
             case Overdue(number=number):
                 self._on_overdue(child, number)
             case Lingering(number=number, outcome=outcome):
                 child.mark_lingering(number, outcome)
-            case Worn():
+            case RecycleRequest():
                 child.wear_out("a thread was interrupted")
             case OverMemory(used_bytes=used):
                 child.retire_at_limit(f"{used / 1e6:.0f} MB in use")
@@ -398,7 +398,7 @@ class Supervisor:
                 self._bury(child, death)
         reap_orphans([child.pid for child in self._slots.children])
 
-    def _bury(self, child: Child, death: Death) -> None:
+    def _bury(self, child: Child, death: ExecutorExit) -> None:
         self._read_last(child)
         if child in self._selector.get_map():
             self._selector.unregister(child)

@@ -18,7 +18,7 @@ from dibs.model.selection import Selection
 from dibs.outcome import DeadLetter
 
 
-class DeadLetters:
+class DeadQueue:
     """The dead letters of one queue."""
 
     def __init__(

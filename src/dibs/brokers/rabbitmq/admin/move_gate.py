@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Generator, Sequence
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.move_contract import Piece, apart
-from dibs.brokers.rabbitmq.gate.drainer import Taker
-from dibs.brokers.rabbitmq.gate.leader import Coordinator
+from dibs.brokers.move_contract import MoveItem, apart
+from dibs.brokers.rabbitmq.gate.drainer import Drainer
+from dibs.brokers.rabbitmq.gate.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
 
 
@@ -17,20 +17,22 @@ class GateSource:
 
     def __init__(self, gate: RabbitGate) -> None:
         self._gate = gate
-        self._coordinator: Coordinator | None = None
+        self._coordinator: GateLeader | None = None
         #: Set during `take`. The `hold` of each piece is its assignment.
-        self.taker: Taker | None = None
+        self.taker: Drainer | None = None
 
-    def take(self, queues: Sequence[str], state: PurgeState) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: PurgeState) -> Generator[list[MoveItem]]:
         """Yield batches of jobs. See `Source.take`."""
         self._coordinator = self._coordinator or self._gate.stand_by()
         if self._coordinator is None:
             return
-        with contextlib.closing(Taker(self._gate.context, self._coordinator, queues, state)) as taker:
+        with contextlib.closing(Drainer(self._gate.context, self._coordinator, queues, state)) as taker:
             self.taker = taker
             try:
                 while jobs := taker.take():
-                    pieces = [Piece(message=job.message, hold=job, is_doubtful=job.hold.returns > 0) for job in jobs]
+                    pieces = [
+                        MoveItem(message=job.message, hold=job, is_doubtful=job.hold.returns > 0) for job in jobs
+                    ]
                     yield from apart(pieces)
             finally:
                 self.taker = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dibs.brokers.move_contract import Piece, began
+from dibs.brokers.move_contract import MoveItem, began
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
@@ -17,7 +17,7 @@ _SKEW = 600.0
 class MoveReceipts:
     """The ledger's evidence for jobs whose move is in doubt."""
 
-    def __init__(self, pieces: Sequence[Piece]) -> None:
+    def __init__(self, pieces: Sequence[MoveItem]) -> None:
         self._wanted = {piece.id: piece for piece in pieces if piece.mark}
         self._marks = {piece.mark for piece in self._wanted.values()}
         self._begun: set[int] = set()

@@ -11,7 +11,7 @@ from functools import partial
 
 import msgspec
 
-from dibs.brokers.move_contract import Arrivals, Piece
+from dibs.brokers.move_contract import Arrivals, MoveItem
 from dibs.brokers.rabbitmq.admin.move_receipts import MoveReceipts
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.probe import exists
@@ -68,7 +68,7 @@ class RabbitSink:
         if mark:
             self._write([entries.Moved([], mark, now_ms())])
 
-    def arrived(self, pieces: Sequence[Piece]) -> Arrivals:
+    def arrived(self, pieces: Sequence[MoveItem]) -> Arrivals:
         """Search the ledger for receipts. A job without one may still have arrived."""
         receipts = MoveReceipts(pieces)
         if self._has_ledger:
@@ -81,7 +81,7 @@ class RabbitSink:
                 pass  # the ledger is missing or forbidden
         return Arrivals(frozenset(receipts.found), is_sure=False)
 
-    def store(self, pieces: Sequence[Piece]) -> dict[str, str]:
+    def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Publish jobs and write their receipts. Return the error of each refused job."""
         refused: dict[str, str] = {}
         try:
@@ -96,13 +96,13 @@ class RabbitSink:
         self._record(pieces)
         return refused
 
-    def forget(self, pieces: Sequence[Piece]) -> None:
+    def forget(self, pieces: Sequence[MoveItem]) -> None:
         """Do nothing: ledger entries expire."""
 
     def close(self) -> None:
         """Do nothing: the broker owns the connection."""
 
-    def _publish(self, pieces: Sequence[Piece]) -> None:
+    def _publish(self, pieces: Sequence[MoveItem]) -> None:
         for piece in pieces:
             _check_intact(piece.message)
         if pieces[0].letter is None:
@@ -112,7 +112,7 @@ class RabbitSink:
         self._check(batch, producer)
         producer.publish(batch, self._timeout)
 
-    def _refuse(self, pieces: Sequence[Piece]) -> dict[str, str]:
+    def _refuse(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Return the error of each job that cannot be published."""
         refused = {}
         for piece in pieces:
@@ -127,7 +127,7 @@ class RabbitSink:
                 refused[piece.id] = str(error)
         return refused
 
-    def _record(self, pieces: Sequence[Piece]) -> None:
+    def _record(self, pieces: Sequence[MoveItem]) -> None:
         """Write the receipts, and the entries of dead letters, which no worker will write."""
         for first in range(0, len(pieces), _RECORD_JOBS):
             part = pieces[first : first + _RECORD_JOBS]
@@ -161,7 +161,7 @@ def _check_intact(message: Message) -> None:
         raise UsageError(f"Header or property {changed[0][:40]!r} would be cut or dropped on RabbitMQ.")
 
 
-def _dead_letter_batch(pieces: Sequence[Piece], names: Names) -> PublishBatch:
+def _dead_letter_batch(pieces: Sequence[MoveItem], names: Names) -> PublishBatch:
     """Address dead letters to their dead-letter queues."""
     nonce = os.urandom(6).hex()
     letters = []
@@ -175,7 +175,7 @@ def _dead_letter_batch(pieces: Sequence[Piece], names: Names) -> PublishBatch:
     return PublishBatch(letters, nonce=nonce, queues=queues)
 
 
-def _life_of(piece: Piece, letter: DeadLetter) -> list[entries.Entry]:
+def _life_of(piece: MoveItem, letter: DeadLetter) -> list[entries.Entry]:
     """Return the ledger entries for a dead letter's enqueue and death."""
     died = now_ms() if letter.died is None else letter.died
     # A missing enqueue time would default to now, which is after the death.

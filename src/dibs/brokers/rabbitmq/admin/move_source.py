@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from dibs.brokers.contract import QueueInfo
-from dibs.brokers.move_contract import MoveState, Piece, apart
+from dibs.brokers.move_contract import MoveItem, MoveState, apart
 from dibs.brokers.rabbitmq.admin.browser import Browsed
 from dibs.brokers.rabbitmq.admin.copier import Copier
 from dibs.brokers.rabbitmq.admin.move_gate import GateSource
@@ -118,12 +118,12 @@ class RabbitSource:
         )
         return {queue: held[queue] for queue in queues}
 
-    def doubtful(self, queues: Collection[str]) -> Generator[list[Piece]]:
+    def doubtful(self, queues: Collection[str]) -> Generator[list[MoveItem]]:
         """Yield nothing: the messages of a killed move are back in their queue."""
         del queues
         yield from ()
 
-    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[Piece]]:
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
         """Yield the jobs in a state, by queue. Delayed jobs come by level, the longest first."""
         if state != "dead":
             yield from self._gated.take(queues, state)
@@ -141,7 +141,7 @@ class RabbitSource:
                 for queue in queues:
                     yield from self._take(self._names.dead(queue), [queue], is_dead=True)
 
-    def let_go(self, pieces: Sequence[Piece]) -> list[str]:
+    def let_go(self, pieces: Sequence[MoveItem]) -> list[str]:
         """Acknowledge moved jobs, and return the ids of those that have a cancel request."""
         if (taker := self._gated.taker) is not None:
             taker.end([piece.hold for piece in pieces])
@@ -157,12 +157,12 @@ class RabbitSource:
         control = self._control
         return [] if control is None else [piece.id for piece in pieces if control.means(piece.message)]
 
-    def give_back(self, pieces: Sequence[Piece]) -> None:
+    def give_back(self, pieces: Sequence[MoveItem]) -> None:
         """Requeue these jobs when the reader ends."""
         if self._gated.taker is None:
             self._refused += [piece.hold for piece in pieces]
 
-    def leave_in_doubt(self, pieces: Sequence[Piece]) -> None:
+    def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
         """Flag gated jobs. The server flags the others when it requeues them."""
         if (taker := self._gated.taker) is not None:
             taker.doubtful.update(piece.hold.token for piece in pieces)
@@ -174,7 +174,7 @@ class RabbitSource:
 
     def _take(
         self, name: str, queues: Sequence[str], *, is_level: bool = False, is_dead: bool = False
-    ) -> Generator[list[Piece]]:
+    ) -> Generator[list[MoveItem]]:
         reader = self._reader = self._run(partial(MoveReader.open, name=name))
         if reader is None:
             return
@@ -227,7 +227,7 @@ class RabbitSource:
         return self._link.run(work, self._timeout, "moving jobs")
 
 
-def _piece(arrival: Browsed, queue: str, *, is_dead: bool) -> Piece:
+def _piece(arrival: Browsed, queue: str, *, is_dead: bool) -> MoveItem:
     nameless: list[str] = []
 
     def make_id() -> str:
@@ -235,7 +235,7 @@ def _piece(arrival: Browsed, queue: str, *, is_dead: bool) -> Piece:
         return nameless[0]
 
     received = wire.decode(arrival.properties, arrival.body, queue, redelivered=arrival.is_again, make_id=make_id)
-    return Piece(
+    return MoveItem(
         message=received.message,
         letter=received.letter if is_dead else None,
         hold=arrival,

@@ -10,9 +10,9 @@ import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
-from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
-from dibs.brokers.rabbitmq.gate.worker_registry import Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 
 #: No job starts while a report is made. So a report is reused for one second per this many jobs.
 _JOBS_PER_SECOND = 10_000
@@ -21,7 +21,7 @@ _JOBS_PER_SECOND = 10_000
 class Answers:
     """Reads the state, and never changes it."""
 
-    def __init__(self, backlog: Backlog, roster: Roster) -> None:
+    def __init__(self, backlog: GatedJobs, roster: WorkerRegistry) -> None:
         self._backlog = backlog
         self._roster = roster
         self._report = GateReport(limits=[])

@@ -41,7 +41,7 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     place: int
     is_call: bool
     keys: Keys
-    #: Without its body, headers, properties and error. `Backlog.load` adds them.
+    #: Without its body, headers, properties and error. `GatedJobs.load` adds them.
     message: Message
     row: int | None
     size_bytes: int
@@ -75,7 +75,7 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
         return (self.message.due or 0) <= now
 
 
-class Backlog:
+class GatedJobs:
     """Used by one thread. Its methods raise `sqlite3.Error` if the temporary file cannot be written."""
 
     def __init__(self) -> None:

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer, Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.waitlist import Ticket, Waitlist
 from dibs.model.keys import mark_undeclared
 
@@ -20,7 +20,7 @@ STEP_BYTES = 8 * 1024 * 1024
 class Dispatcher:
     """The part of the owner that starts jobs."""
 
-    def __init__(self, backlog: Backlog, roster: Roster, waitlist: Waitlist) -> None:
+    def __init__(self, backlog: GatedJobs, roster: WorkerRegistry, waitlist: Waitlist) -> None:
         self._backlog = backlog
         self._roster = roster
         self._waitlist = waitlist

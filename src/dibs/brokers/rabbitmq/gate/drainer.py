@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.amqp.background import wait_at_most
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.leader import Coordinator
+from dibs.brokers.rabbitmq.gate.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.errors import BrokerError, BrokerUnavailable
@@ -29,11 +29,11 @@ _TAKEOVER_TIMEOUT, _CHECK_INTERVAL = 300.0, 0.1
 _DOING = "taking unique and limited jobs"
 
 
-class Taker:
+class Drainer:
     """One pass over the jobs of some queues. Used by one thread. Its methods raise a `BrokerError`."""
 
     def __init__(
-        self, context: GateContext, coordinator: Coordinator, queues: Sequence[str], state: PurgeState
+        self, context: GateContext, coordinator: GateLeader, queues: Sequence[str], state: PurgeState
     ) -> None:
         """Connect. `coordinator` becomes the owner if no worker runs."""
         self._timeout = context.timeout

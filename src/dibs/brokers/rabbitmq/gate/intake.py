@@ -14,8 +14,8 @@ from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import subscribe
 from dibs.brokers.rabbitmq.gate import backlog, protocol
-from dibs.brokers.rabbitmq.gate.backlog import Backlog
-from dibs.brokers.rabbitmq.gate.leader_state import Owner
+from dibs.brokers.rabbitmq.gate.backlog import GatedJobs
+from dibs.brokers.rabbitmq.gate.leader_state import LeaderState
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.stamp import read_stamp
 from dibs.errors import BrokerError
@@ -31,7 +31,7 @@ _SPARE_CHANNELS = 4
 class Intake:
     """Runs on the owner's I/O thread."""
 
-    def __init__(self, queue: str, owner: Owner, jobs: Backlog, on_news: Callable[[], None]) -> None:
+    def __init__(self, queue: str, owner: LeaderState, jobs: GatedJobs, on_news: Callable[[], None]) -> None:
         self._queue = queue
         self._owner = owner
         self._backlog = jobs

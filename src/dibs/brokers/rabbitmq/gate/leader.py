@@ -19,12 +19,12 @@ from dibs.brokers.rabbitmq.amqp.election import Candidate, subscribe
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.gate import protocol
-from dibs.brokers.rabbitmq.gate.backlog import Backlog
+from dibs.brokers.rabbitmq.gate.backlog import GatedJobs
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.inbox import to_inbox
 from dibs.brokers.rabbitmq.gate.intake import Intake
-from dibs.brokers.rabbitmq.gate.leader_state import RESIGN_AFTER, Owner, Step
+from dibs.brokers.rabbitmq.gate.leader_state import RESIGN_AFTER, LeaderState, Step
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Gone
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.queues.stamp import address_to_gate
@@ -44,7 +44,7 @@ _CLOSE_TIMEOUT = 2.0
 _SILENT_BEATS = 4
 
 
-class Coordinator:
+class GateLeader:
     """A connection and a thread, which are idle while another process is the owner."""
 
     def __init__(self, context: GateContext) -> None:
@@ -77,7 +77,7 @@ class Coordinator:
         if GATE not in self._context.control.features:  # the control stream is newer than the gate
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
-        with contextlib.closing(Backlog()) as backlog:
+        with contextlib.closing(GatedJobs()) as backlog:
             self._term = _Term(self._context, connection, backlog, self._warnings)
             try:
                 await self._term.run()
@@ -96,7 +96,7 @@ class _Term:
     _publisher: Publisher[str]
 
     def __init__(
-        self, context: GateContext, connection: Connection, backlog: Backlog, warnings: HeaderWarnings
+        self, context: GateContext, connection: Connection, backlog: GatedJobs, warnings: HeaderWarnings
     ) -> None:
         self._names = context.names
         self._warnings = warnings
@@ -104,7 +104,7 @@ class _Term:
         self._recorder = Recorder(context.producer) if context.has_ledger else None
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
         worker = f"{socket.gethostname()}:{os.getpid()}"
-        self.owner = Owner(backlog, context.control, worker=worker, max_silence=silence)
+        self.owner = LeaderState(backlog, context.control, worker=worker, max_silence=silence)
         self.news, self._answered, self._finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._intake = Intake(self._names.gate_jobs, self.owner, backlog, self.news.set)
         self._is_elected = self._is_blocked = self._is_rejected = self._is_finishing = False

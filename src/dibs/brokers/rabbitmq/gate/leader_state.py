@@ -17,10 +17,10 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.answers import Answers
-from dibs.brokers.rabbitmq.gate.backlog import Backlog, GatedJob
+from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES, Dispatcher
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Gone, Marker, Order, Question, Report, Signal
-from dibs.brokers.rabbitmq.gate.worker_registry import Peer, Roster
+from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Merged
@@ -64,17 +64,17 @@ class Step(msgspec.Struct):
     next_at: int | None = None
 
 
-class Owner:
+class LeaderState:
     """One term. A receipt is any value but None by which the caller acknowledges a delivery."""
 
-    def __init__(self, backlog: Backlog, control: ControlState, *, worker: str, max_silence: int) -> None:
-        """`worker` names this process in the ledger. See `Roster` for `max_silence`."""
+    def __init__(self, backlog: GatedJobs, control: ControlState, *, worker: str, max_silence: int) -> None:
+        """`worker` names this process in the ledger. See `WorkerRegistry` for `max_silence`."""
         self._backlog = backlog
         self._control = control
         self._worker = worker
         self._name = new_token()
         self._waitlist = Waitlist()
-        self.roster = Roster(self._waitlist, max_silence=max_silence)
+        self.roster = WorkerRegistry(self._waitlist, max_silence=max_silence)
         self._dispatcher = Dispatcher(backlog, self.roster, self._waitlist)
         self._answers = Answers(backlog, self.roster)
         self._step = Step(to_reports=[Marker(self._name)])

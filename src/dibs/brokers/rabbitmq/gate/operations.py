@@ -16,7 +16,7 @@ from dibs.brokers.gate import Blocker, GateReport, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
-from dibs.brokers.rabbitmq.gate.rpc_client import Asker
+from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
@@ -25,7 +25,7 @@ from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 
 if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.gate.leader import Coordinator
+    from dibs.brokers.rabbitmq.gate.leader import GateLeader
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 
 #: Seconds that counting waits for the owner, which does not answer while it takes over.
@@ -58,7 +58,7 @@ class RabbitGate:
         self._is_used_here = is_used_here
         self._is_found, self._searched = False, -math.inf
         self._lock = threading.Lock()
-        self._asker: Asker | None = None
+        self._asker: RpcClient | None = None
 
     def report(self) -> GateReport:
         """Ask the owner what runs and what waits. See `Gate.report`."""
@@ -138,12 +138,12 @@ class RabbitGate:
         """Delete the due gated jobs of a queue, and return their number."""
         if (coordinator := self.stand_by()) is None:
             return 0
-        from dibs.brokers.rabbitmq.gate.drainer import Taker  # noqa: PLC0415 -- most apps never need it
+        from dibs.brokers.rabbitmq.gate.drainer import Drainer  # noqa: PLC0415 -- most apps never need it
 
         count = 0
         with (
             contextlib.closing(coordinator),
-            contextlib.closing(Taker(self.context, coordinator, [queue], "ready")) as taker,
+            contextlib.closing(Drainer(self.context, coordinator, [queue], "ready")) as taker,
         ):
             while jobs := taker.take():
                 taker.end(jobs)
@@ -154,15 +154,15 @@ class RabbitGate:
                     )
         return count
 
-    def stand_by(self) -> Coordinator | None:
+    def stand_by(self) -> GateLeader | None:
         """Become the owner whenever no worker is, until the result is closed. Return None if there is no gate."""
         self._read_control()
         if not self._is_in_use() and self._depth() is None:  # the control stream may have been deleted
             return None
-        from dibs.brokers.rabbitmq.gate.leader import Coordinator  # noqa: PLC0415 -- most apps never need it
+        from dibs.brokers.rabbitmq.gate.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
 
         self.context.producer().link.run(self.context.declare, self.context.timeout, "declaring the gate's queues")
-        return Coordinator(self.context)
+        return GateLeader(self.context)
 
     def close(self) -> None:
         """Close the connection for questions."""
@@ -197,9 +197,9 @@ class RabbitGate:
     def _ask(self, topic: Topic, job_id: str = "") -> Answer | None:
         return self._open_asker().ask(topic, job_id, self.context.timeout)
 
-    def _open_asker(self) -> Asker:
+    def _open_asker(self) -> RpcClient:
         with self._lock:
             if self._asker is None:
-                self._asker = Asker(self.context.address, self.context.names)
+                self._asker = RpcClient(self.context.address, self.context.names)
                 close_with(self, self._asker)
             return self._asker

@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import Candidate
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.health import GateHealth
-from dibs.brokers.rabbitmq.gate.leader import Coordinator
+from dibs.brokers.rabbitmq.gate.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
@@ -63,7 +63,7 @@ class Participant:
         self._withheld: dict[str, asyncio.TimerHandle] = {}
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
-        self._coordinator: Coordinator | None = None
+        self._coordinator: GateLeader | None = None
         self.reporter = Reporter(context, self)
         self._holdings = self.reporter.holdings
         self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
@@ -125,7 +125,7 @@ class Participant:
             self._decline_arrived(lambda *_: True)
             self._mailbox.mark_lost(self._receipts.values())
         elif self._coordinator is None:
-            self._coordinator = Coordinator(self._context)
+            self._coordinator = GateLeader(self._context)
             self._health.watch(self._coordinator.link)
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:

@@ -9,7 +9,7 @@ from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.amqp.connection import resolve
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.journal import Record
+from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.producer import Producer
 
@@ -42,5 +42,5 @@ class Recorder:
         notifications = [Notification(queue, entries.encode(found)) for queue, found in awaited.items()]
         confirm: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         body = entries.encode(entry for entry, _ in records)
-        producer.write_record(Record(body, threadsafe_callback(resolve, confirm, None), notifications))
+        producer.write_record(JournalMessage(body, threadsafe_callback(resolve, confirm, None), notifications))
         return confirm

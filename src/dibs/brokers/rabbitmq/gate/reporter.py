@@ -12,7 +12,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publis
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Gone, Offer, Order, Report, Signal, to_reports
-from dibs.brokers.rabbitmq.gate.worker_state import Holdings
+from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 
 #: Further changes are batched while this many reports are unconfirmed.
 _IN_FLIGHT = 2
@@ -42,7 +42,7 @@ class Reporter:
     def __init__(self, context: GateContext, recipient: Recipient) -> None:
         self._context = context
         self._recipient = recipient
-        self.holdings = Holdings()
+        self.holdings = WorkerState()
         #: Seconds that the last confirm took.
         self.latency = 0.0
         self._publisher: Publisher[tuple[Report, float]] | None = None

@@ -26,7 +26,7 @@ _SERVER_PATIENCE = 0.25
 _SLOW_COUNTS = 5
 
 
-class Asker:
+class RpcClient:
     """Thread-safe."""
 
     def __init__(self, address: Address, names: Names) -> None:

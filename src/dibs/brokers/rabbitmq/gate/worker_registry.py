@@ -47,7 +47,7 @@ class Peer:
         return self.report.offer.room - len(self.unseen)
 
 
-class Roster:
+class WorkerRegistry:
     """Keeps the waitlist's keys in use equal to those of all peers."""
 
     def __init__(self, waitlist: Waitlist, *, max_silence: int) -> None:

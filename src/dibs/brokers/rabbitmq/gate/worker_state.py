@@ -13,7 +13,7 @@ _REPORT_BYTES = 500 * 1024
 _HOLD_BYTES, _GROWTH_BYTES = 1300, 40
 
 
-class Holdings:
+class WorkerState:
     """The gated jobs of one worker. Used by one thread."""
 
     def __init__(self) -> None:

@@ -48,7 +48,7 @@ _TRIES = 10
 _REST = Backoff(first=60.0, limit=600.0, jitter=False)
 
 
-class Record:
+class JournalMessage:
     """One message to the ledger."""
 
     __slots__ = ("answers", "body", "number", "on_over")
@@ -77,7 +77,7 @@ class Journal:
         self._streams = streams
         self._answers = answers
         self._connection: Connection | None = None
-        self._publisher: Publisher[Record] | None = None
+        self._publisher: Publisher[JournalMessage] | None = None
         self._watchdog = ConfirmWatchdog(self._on_silent)
         self._background = BackgroundTasks()
         self._is_opening = False
@@ -97,7 +97,7 @@ class Journal:
         self._announced = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         #: Not sent, or to be sent again.
-        self._waiting: deque[Record] = deque()
+        self._waiting: deque[JournalMessage] = deque()
         self._bytes = 0
         self._lost = 0
         #: The most recently withdrawn jobs. The caller may enqueue them again.
@@ -124,7 +124,7 @@ class Journal:
             self._timer = loop.call_later(_COMPANY, self._flush)
         return b""
 
-    def write(self, record: Record) -> None:
+    def write(self, record: JournalMessage) -> None:
         """Send a record now."""
         self._flush([record])
 
@@ -133,7 +133,7 @@ class Journal:
         self.withdrawn.update(dict.fromkeys(ids))
         while len(self.withdrawn) > _MOST_WITHDRAWN:
             del self.withdrawn[next(iter(self.withdrawn))]
-        self.write(Record(entries.encode([Dropped(list(ids), queue, now_ms())])))
+        self.write(JournalMessage(entries.encode([Dropped(list(ids), queue, now_ms())])))
 
     def block(self) -> None:
         """Buffer records during an alarm, and release their callers."""
@@ -152,18 +152,18 @@ class Journal:
         self._asked.append((next(self._numbers), on_told))
         self._tell_who_asked()
 
-    def _flush(self, records: Iterable[Record] = ()) -> None:
+    def _flush(self, records: Iterable[JournalMessage] = ()) -> None:
         """Take on records, and send all that can be sent now."""
         if (frames := self._frames(records)) and self._publisher is not None:
             self._publisher.channel.connection.write(frames)
 
-    def _frames(self, records: Iterable[Record] = ()) -> bytes:
+    def _frames(self, records: Iterable[JournalMessage] = ()) -> bytes:
         """Queue the batched entries and these records, and return the frames that can be written now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         for body in entries.gather(self._held):
-            self._take(Record(body))
+            self._take(JournalMessage(body))
         self._held.clear()
         for record in records:
             self._take(record)
@@ -186,18 +186,18 @@ class Journal:
         self._watchdog.watch(self._publisher)
         return frames
 
-    def _fit(self, record: Record, limit: int) -> list[Record]:
+    def _fit(self, record: JournalMessage, limit: int) -> list[JournalMessage]:
         """Split a record that the server would refuse. Its caller waits for the last part."""
         if len(record.body) <= limit:
             return [record]
-        *parts, last = map(Record, fit_entries(record.body, limit) or [entries.encode([])])
+        *parts, last = map(JournalMessage, fit_entries(record.body, limit) or [entries.encode([])])
         self._bytes += sum(len(part.body) for part in (*parts, last)) - len(record.body)
         for part in parts:
             part.number = record.number
         record.body = last.body
         return [*parts, record]
 
-    def _take(self, record: Record) -> None:
+    def _take(self, record: JournalMessage) -> None:
         if self._is_missing:
             self._pass(record)
             return
@@ -212,7 +212,7 @@ class Journal:
         if self._is_blocked:
             record.release()
 
-    def _lose(self, record: Record) -> None:
+    def _lose(self, record: JournalMessage) -> None:
         if record.number:
             self._bytes -= len(record.body)
         if not self._lost:
@@ -220,7 +220,7 @@ class Journal:
         self._lost += 1
         self._pass(record)
 
-    def _pass(self, record: Record) -> None:
+    def _pass(self, record: JournalMessage) -> None:
         """Release a record's caller and send its notifications."""
         record.release()
         self._answers.send(record.answers)
@@ -283,7 +283,7 @@ class Journal:
             self._pass(record)
         self._tell_who_asked()
 
-    def _answer(self, record: Record, state: PublishState) -> None:
+    def _answer(self, record: JournalMessage, state: PublishState) -> None:
         if state == PublishState.RETURNED:
             self._waiting.append(record)
             self._recover("the exchange is not bound to a stream")
@@ -307,7 +307,7 @@ class Journal:
         else:
             self._open_soon(0.0 if self._declares == 1 else _PAUSE, declares=True)
 
-    def _on_silent(self, publisher: Publisher[Record]) -> None:
+    def _on_silent(self, publisher: Publisher[JournalMessage]) -> None:
         """Send the records again on a new channel. Readers ignore duplicates."""
         if publisher is self._publisher and not self._is_blocked:
             self._close_channel()
@@ -318,7 +318,7 @@ class Journal:
             self._background.begin(_close(self._publisher.channel))
         self._take_back()
 
-    def _take_back(self) -> list[Record]:
+    def _take_back(self) -> list[JournalMessage]:
         """Stop using the channel, queue its unanswered records again, and return them."""
         publisher, self._publisher = self._publisher, None
         sent = [] if publisher is None else publisher.abandon()
@@ -343,7 +343,7 @@ class Journal:
             case _:
                 self._open_soon(_PAUSE)
 
-    def _unstored(self) -> list[Record]:
+    def _unstored(self) -> list[JournalMessage]:
         return [*(() if self._publisher is None else self._publisher.pending()), *self._waiting]
 
     def _tell_who_asked(self) -> None:

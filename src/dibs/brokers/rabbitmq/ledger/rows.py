@@ -22,7 +22,7 @@ _all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
 _DUE = COLUMNS.index("due")
 
 
-class Beside(msgspec.Struct, frozen=True, array_like=True):
+class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
     """What is known of a job beside its columns."""
 
     replayed: int = 0
@@ -39,7 +39,7 @@ class Beside(msgspec.Struct, frozen=True, array_like=True):
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-DECODER = msgspec.msgpack.Decoder(Beside)
+DECODER = msgspec.msgpack.Decoder(ExtraFields)
 
 
 def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHistory:
@@ -64,7 +64,7 @@ def to_columns(a: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
     return (state, *_all_but_state(a))
 
 
-def add_beside(job: JobHistory, beside: Beside) -> None:
+def add_beside(job: JobHistory, beside: ExtraFields) -> None:
     job.has_beside = True
     job.replayed, job.dropped = beside.replayed, beside.dropped
     job.retry, job.ends = beside.retry, list(beside.ends)
@@ -83,7 +83,7 @@ def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
             job.headers = None
             columns = to_columns(job, 2**62)
     return _ENCODER.encode(
-        Beside(
+        ExtraFields(
             job.replayed,
             job.dropped,
             job.retry,

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.history import JobHistory
 from dibs.brokers.tables import history
-from dibs.ledger.tally import KINDS, Tally
+from dibs.ledger.tally import KINDS, MinuteSums
 
 #: A message's enqueue time is rounded down to this many ms. The producer's ledger entry is exact.
 _SECOND = 1000
@@ -16,7 +16,7 @@ _SECOND = 1000
 
 def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistory]], now: int) -> None:
     """Add outcomes to their minutes, within the index's open transaction. `now` is in ms since 1970."""
-    tally = Tally()
+    tally = MinuteSums()
     for entry, job in ended:
         if entry.at < now - history.KEPT or entry.at > now + history.KEPT or entry.outcome not in KINDS:
             continue

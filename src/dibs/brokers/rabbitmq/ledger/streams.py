@@ -19,7 +19,7 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.errors import LedgerUnavailable
-from dibs.model.settings import Keeping
+from dibs.model.settings import Retention
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -58,7 +58,7 @@ class LedgerNames:
 class Streams:
     """The streams of one namespace. Shared by the connections of a process."""
 
-    def __init__(self, names: LedgerNames, keeping: Keeping, *, may_declare: bool) -> None:
+    def __init__(self, names: LedgerNames, keeping: Retention, *, may_declare: bool) -> None:
         self.names = names
         self._keeping = keeping
         self.may_declare = may_declare

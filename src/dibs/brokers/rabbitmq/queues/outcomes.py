@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Ended
-from dibs.brokers.rabbitmq.ledger.journal import Record
+from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.producer import Producer
@@ -105,7 +105,7 @@ class OutcomeWriter:
         self._underway.update(holds)
         loop = asyncio.get_running_loop()
         timer = loop.call_later(0.0 if self._is_stuck else _PATIENCE, self._lose_patience, holds)
-        record = Record(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
+        record = JournalMessage(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
         producer.write_record(record)
 
     def _on_over(self, holds: Sequence[HeldMessage], timer: asyncio.TimerHandle) -> None:

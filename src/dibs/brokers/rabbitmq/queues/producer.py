@@ -27,7 +27,7 @@ from dibs.brokers.rabbitmq.amqp.trial import try_publish, try_size
 from dibs.brokers.rabbitmq.amqp.watchdog import ConfirmWatchdog
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.journal import Journal, Record
+from dibs.brokers.rabbitmq.ledger.journal import Journal, JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
@@ -138,9 +138,9 @@ class Producer:
 
     def write_entries(self, written: Sequence[Entry]) -> None:
         """Write entries to the ledger, without waiting."""
-        self.write_record(Record(entries.encode(written)))
+        self.write_record(JournalMessage(entries.encode(written)))
 
-    def write_record(self, record: Record) -> None:
+    def write_record(self, record: JournalMessage) -> None:
         """Write a record to the ledger, without waiting."""
         self.link.post(self.journal.write, record)
 

@@ -22,7 +22,7 @@ from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rabbitmq.schedules import topology
-from dibs.brokers.rabbitmq.schedules.leader import Owner
+from dibs.brokers.rabbitmq.schedules.leader import ScheduleLeader
 from dibs.brokers.rabbitmq.schedules.log import ScheduleLog, announce, envelope_to, publish
 from dibs.brokers.rabbitmq.schedules.outbox import Outbox
 from dibs.brokers.rabbitmq.schedules.state import Joined, Left
@@ -120,7 +120,7 @@ class Candidacy:
         if token in log.state.members:
             _log.info("This worker now enqueues the ticks of schedules. worker=%s", receiver.worker)
             with closing(Tracker(log, receiver, outbox.topology)) as tracker:
-                await _first_of(Owner(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
+                await _first_of(ScheduleLeader(token, log, outbox, tracker).run(), tracker.search(), ballots.renew())
 
     async def _join(self, connection: Connection, token: str) -> None:
         """Join without declarations if the server refuses their size, so that the other schedules still tick."""

@@ -19,7 +19,7 @@ from dibs.brokers.schedules import log_refusal, log_standstills, release
 from dibs.model.message import now_ms
 from dibs.schedules import stalls
 from dibs.schedules.changes import Change, amend
-from dibs.schedules.live_workers import Crew
+from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.members import Member, reconcile, up_since
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Record
@@ -34,7 +34,7 @@ _TURN_TIMEOUT = 60.0
 _BATCH = 1000
 
 
-class Owner:
+class ScheduleLeader:
     """One term of one worker."""
 
     def __init__(self, token: str, log: ScheduleLog, outbox: Outbox, tracker: Tracker) -> None:
@@ -48,7 +48,7 @@ class Owner:
         self._absent: dict[str, float] = {}
         self._next_ping = 0.0
         #: The present and the absent workers.
-        self._crew = Crew(())
+        self._crew = LiveWorkers(())
         #: No schedule is due while the clock is in this range, so an idle owner never scans them.
         self._idle_from, self._idle_until = 0, 0.0
         #: Due ticks wait for the next turn, or for the search for a job.
@@ -131,7 +131,7 @@ class Owner:
         self._absent = {token: since for token, since in self._absent.items() if token in members}
         self._present = {token: member for token, member in members.items() if token not in self._absent}
         if before != (set(self._present), set(self._absent)):
-            self._crew = Crew(members.values())
+            self._crew = LiveWorkers(members.values())
             records, absent = self._state.records.values(), [members[token] for token in self._absent]
             await self._append(list(reconcile(records, self._present.values(), now_ms(), absent=absent)))
 

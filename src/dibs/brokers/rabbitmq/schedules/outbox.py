@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.schedules.topology import log_name
 from dibs.errors import BrokerUnavailable
 from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
-from dibs.schedules.changes import Ended
+from dibs.schedules.changes import TickEnded
 
 #: The most unconfirmed jobs.
 _WINDOW = 2000
@@ -88,7 +88,7 @@ class Outbox:
         if not self._has_ledger:  # nothing more will become known
             stored = [each.job_id for each in events if isinstance(each, Staged) and each.stage == "stored"]
             stored += [job_id for job_id, job in state.jobs.items() if job.stage == "stored"]
-            events += [Ended(state.jobs[each].name, each, "enqueued", 0) for each in stored if each in state.jobs]
+            events += [TickEnded(state.jobs[each].name, each, "enqueued", 0) for each in stored if each in state.jobs]
         return events
 
     async def send(self, state: State) -> None:

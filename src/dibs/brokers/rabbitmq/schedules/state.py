@@ -9,7 +9,7 @@ import msgspec
 
 from dibs.model.message import Message
 from dibs.schedules import changes
-from dibs.schedules.changes import Change, Ended
+from dibs.schedules.changes import Change, TickEnded
 from dibs.schedules.members import Member
 from dibs.schedules.records import Record
 
@@ -102,7 +102,7 @@ class State(msgspec.Struct):
                 self.owner = event.token
             case LedgerRead():
                 self.ledger_offset = event.offset
-            case Ended():
+            case TickEnded():
                 if self.jobs.pop(event.job_id, None) or event.status != "gone":
                     changes.apply(self.records, event)
             case _:

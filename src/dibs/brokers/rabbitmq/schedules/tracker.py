@@ -16,7 +16,7 @@ from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.probe import ask_each
-from dibs.brokers.rabbitmq.gate.rpc_client import Asker
+from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of
 from dibs.brokers.rabbitmq.ledger.replies import Replies
@@ -30,7 +30,7 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 from dibs.process.threads import Pool
-from dibs.schedules.changes import Ended, summarize_error
+from dibs.schedules.changes import TickEnded, summarize_error
 from dibs.schedules.records import Record
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -62,7 +62,7 @@ class Tracker:
         #: The end of the ledger when the reader was opened, and whether events before it are still to be taken.
         self._backlog_end, self._has_backlog = 0, False
         self._replies: Replies | None = None
-        self._asker: Asker | None = None
+        self._asker: RpcClient | None = None
         self._threads = Pool("dibs-search", is_daemon=True)
         self._has_warned = False
         #: How often each suspect was missed. The jobs of former terms start as suspects.
@@ -163,10 +163,10 @@ class Tracker:
                         self._end(entry)
                 elif type(entry) is entries.Dropped:
                     self._events += [
-                        Ended(jobs[each].name, each, "gone", 0) for each in entry.ids or () if each in jobs
+                        TickEnded(jobs[each].name, each, "gone", 0) for each in entry.ids or () if each in jobs
                     ]
                 elif type(entry) is entries.Merged and entry.id in jobs and entry.id != entry.into:
-                    self._events.append(Ended(jobs[entry.id].name, entry.id, "skipped", 0))
+                    self._events.append(TickEnded(jobs[entry.id].name, entry.id, "skipped", 0))
                 elif type(entry) is entries.Purged:
                     self._purge(entry)
         if self._events or self._has_backlog:
@@ -185,9 +185,13 @@ class Tracker:
         if entry.outcome == "retry":
             self._events.append(Staged(entry.id, "stored", entry.due or entry.at))
         elif entry.outcome == "dead":
-            self._events.append(Ended(name, entry.id, "dead", entry.at, summarize_error(entry.reason, entry.error)))
+            self._events.append(
+                TickEnded(name, entry.id, "dead", entry.at, summarize_error(entry.reason, entry.error))
+            )
         else:
-            self._events.append(Ended(name, entry.id, "done" if entry.outcome == "done" else "cancelled", entry.at))
+            self._events.append(
+                TickEnded(name, entry.id, "done" if entry.outcome == "done" else "cancelled", entry.at)
+            )
 
     def _purge(self, entry: entries.Purged) -> None:
         for job_id, job in self._state.jobs.items():
@@ -220,7 +224,7 @@ class Tracker:
 
     async def _without_gated_jobs(self, queues: set[str]) -> set[str]:
         """Return the queues that are known to have no due job in the gate, where unique and limited jobs wait."""
-        self._asker = self._asker or Asker(self._address, self._topology.names)
+        self._asker = self._asker or RpcClient(self._address, self._topology.names)
         try:
             answer = await self._threads.run(partial(self._asker.ask, "counts", "", _TIMEOUT))
         except BrokerError:
@@ -256,5 +260,5 @@ class Tracker:
             if count >= _MISSES and (job := self._state.jobs.get(job_id)) and job.stage == missing[job_id]:
                 self._misses[job_id] = 0
                 is_lost = job.stage == "sent"
-                self._events.append(Staged(job_id, "unsent") if is_lost else Ended(job.name, job_id, "gone", 0))
+                self._events.append(Staged(job_id, "unsent") if is_lost else TickEnded(job.name, job_id, "gone", 0))
         self._log.news.set()

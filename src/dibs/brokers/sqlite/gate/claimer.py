@@ -37,7 +37,7 @@ class Claimer:
         """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
         self._rivals |= dict.fromkeys(queues, now_ms())
 
-    def look(self, glances: list[claims.Glance], now: int) -> list[int]:
+    def look(self, glances: list[claims.QueueHead], now: int) -> list[int]:
         """Set `queues` by reading, and return the future times at which to look again."""
         self.queues, self.has_more = [glance.queue for glance in glances if glance.has_parked], False
         if not self.queues:

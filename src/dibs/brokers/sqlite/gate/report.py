@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Callable
 
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
-from dibs.brokers.sqlite.engine import Opened
+from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.gate import numbers
 from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, blocked_queues, decode_keys
 from dibs.brokers.sqlite.notifier import SLOTS
@@ -36,7 +36,7 @@ _ONE = f"SELECT {_COLUMNS} FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_
 class SqliteGate:
     """See `Gate`."""
 
-    def __init__(self, open_file: Callable[[], Opened], ownership: Ownership) -> None:
+    def __init__(self, open_file: Callable[[], SqliteEngine], ownership: Ownership) -> None:
         self._open = open_file
         self._ownership = ownership
         self._prefix = ownership.prefix
