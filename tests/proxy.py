@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Literal, TypeVar
 
 from tests.rabbit_node import _free_port
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 _T = TypeVar("_T")
 
@@ -92,7 +92,7 @@ class Proxy:
         """Accept no more connections: clients are refused. Those that are there go on."""
         server, self._server = self._server, None
         if server is not None:
-            asyncio.run_coroutine_threadsafe(stop_accepting(server), self._loop).result(PATIENCE)
+            asyncio.run_coroutine_threadsafe(stop_accepting(server), self._loop).result(TIMEOUT)
 
     def accept(self) -> None:
         """Accept connections again, on the same port."""
@@ -100,14 +100,14 @@ class Proxy:
         async def serve() -> asyncio.Server:
             return await asyncio.start_server(self._pass_on, "127.0.0.1", self.port)
 
-        self._server = asyncio.run_coroutine_threadsafe(serve(), self._loop).result(PATIENCE)
+        self._server = asyncio.run_coroutine_threadsafe(serve(), self._loop).result(TIMEOUT)
 
     def close(self) -> None:
         """End all of it."""
         self.refuse()
-        asyncio.run_coroutine_threadsafe(self._end_pumps(), self._loop).result(PATIENCE)
+        asyncio.run_coroutine_threadsafe(self._end_pumps(), self._loop).result(TIMEOUT)
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
         self._loop.close()
 
     def __enter__(self) -> Proxy:
@@ -122,7 +122,7 @@ class Proxy:
         async def run() -> _T:
             return function()
 
-        return asyncio.run_coroutine_threadsafe(run(), self._loop).result(PATIENCE)
+        return asyncio.run_coroutine_threadsafe(run(), self._loop).result(TIMEOUT)
 
     def _open_gates(self) -> None:
         for gate in self._gates.values():

@@ -14,7 +14,7 @@ from dibs.brokers.contract import Consumer
 from dibs.errors import ReceiptLost
 from dibs.model.message import Delivery
 from dibs.outcome import Outcome
-from tests.waiting import PATIENCE, receive
+from tests.waiting import TIMEOUT, receive
 
 # Forked from a server that has dibs imported and no threads: a process costs milliseconds.
 _CONTEXT = multiprocessing.get_context("forkserver")
@@ -31,7 +31,7 @@ class RemoteConsumer:
         theirs.close()
         self._answer()
 
-    def receive(self, count: int, *, within: float = PATIENCE) -> list[Delivery]:
+    def receive(self, count: int, *, within: float = TIMEOUT) -> list[Delivery]:
         """Receive until `count` deliveries came or the time is over."""
         return list(self._ask("receive", count, within))
 
@@ -60,8 +60,8 @@ class RemoteConsumer:
         return self._answer()
 
     def _answer(self) -> Any:
-        if not self._line.poll(2 * PATIENCE):
-            raise AssertionError(f"process {self._process.pid} gave no answer within {2 * PATIENCE} s")
+        if not self._line.poll(2 * TIMEOUT):
+            raise AssertionError(f"process {self._process.pid} gave no answer within {2 * TIMEOUT} s")
         error, answer = self._line.recv()
         if error is not None:
             raise AssertionError(f"process {self._process.pid} failed: {error}")

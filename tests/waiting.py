@@ -10,7 +10,7 @@ from dibs.brokers.contract import Consumer
 from dibs.model.message import Delivery, Message, new_id
 
 #: Seconds after which a condition that should come true at once is given up.
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def job(queue: str, body: bytes = b"{}", *, delay: float | None = None, **fields: object) -> Message:
@@ -21,7 +21,7 @@ def job(queue: str, body: bytes = b"{}", *, delay: float | None = None, **fields
     return Message(body=body, queue=queue, **fields)  # type: ignore[arg-type]  # a test's own keyword arguments
 
 
-def receive(consumer: Consumer, count: int, *, limit: int | None = None, within: float = PATIENCE) -> list[Delivery]:
+def receive(consumer: Consumer, count: int, *, limit: int | None = None, within: float = TIMEOUT) -> list[Delivery]:
     """Receive until `count` deliveries came or the time is over; the caller asserts how many."""
     deadline = time.monotonic() + within
     got: list[Delivery] = []
@@ -30,8 +30,8 @@ def receive(consumer: Consumer, count: int, *, limit: int | None = None, within:
         left = deadline - time.monotonic()
         if len(got) >= count or left <= 0:
             return got
-        patience = consumer.timeout()
-        select.select([consumer], [], [], left if patience is None else min(left, patience))
+        timeout = consumer.timeout()
+        select.select([consumer], [], [], left if timeout is None else min(left, timeout))
 
 
 def receive_exactly(consumer: Consumer, count: int) -> list[Delivery]:
@@ -56,7 +56,7 @@ def is_idle_while_full(consumer: Consumer, *, within: float = 0.2) -> bool:
     return True
 
 
-def until(condition: Callable[[], bool], *, within: float = PATIENCE) -> None:
+def until(condition: Callable[[], bool], *, within: float = TIMEOUT) -> None:
     """Wait for a condition that another process or thread makes true."""
     start = time.monotonic()
     while not condition():

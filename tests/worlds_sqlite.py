@@ -15,7 +15,7 @@ from dibs.brokers import connect
 from dibs.brokers.sqlite import SqliteBroker
 
 #: Seconds after which a process that should have said something is given up.
-_PATIENCE = 20.0
+_TIMEOUT = 20.0
 
 
 class SqliteWorld:
@@ -84,9 +84,9 @@ class Process:
     def heard(self) -> str:
         """Return the next line that it says."""
         assert self._process.stdout is not None
-        ready, _, _ = select.select([self._process.stdout], [], [], _PATIENCE)
+        ready, _, _ = select.select([self._process.stdout], [], [], _TIMEOUT)
         if not ready:
-            raise AssertionError(f"process {self.pid} said nothing for {_PATIENCE} s")
+            raise AssertionError(f"process {self.pid} said nothing for {_TIMEOUT} s")
         return self._process.stdout.readline().strip()
 
     def tell(self, text: str) -> None:
@@ -113,4 +113,4 @@ class Process:
         """Let it see the end of its input and run out; return its exit code."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        return self._process.wait(_PATIENCE)
+        return self._process.wait(_TIMEOUT)

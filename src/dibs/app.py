@@ -520,7 +520,7 @@ class Dibs:
             may_create: whether to create a missing SQLite file. By default, a file that a URL names is created.
             patience: lowers `handover_timeout` to this many seconds.
         """
-        self._connection.use(url, may_create=may_create, patience=patience)
+        self._connection.use(url, may_create=may_create, timeout=patience)
         self._queues.forget()
 
     def drain(self) -> list[Outcome]:

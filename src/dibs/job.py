@@ -247,7 +247,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         import asyncio  # noqa: PLC0415 -- see `aresult`
 
         try:
-            return await asyncio.wait_for(in_thread(self._explain), unserved.PATIENCE)
+            return await asyncio.wait_for(in_thread(self._explain), unserved.TIMEOUT)
         except (TimeoutError, BrokerError):  # all threads are busy, or the broker was never reached
             return ""
 

@@ -21,12 +21,12 @@ PRELOADED = [
     "brokers.rabbitmq.broker",
 ]
 #: Seconds after which a command is killed.
-PATIENCE = 60
+TIMEOUT = 60
 
 
 def become(request):
     """Take on the directory, environment and standard streams of a command."""
-    signal.alarm(PATIENCE)
+    signal.alarm(TIMEOUT)
     os.chdir(request["directory"])
     os.environ.clear()
     os.environ.update(request["env"])

@@ -11,7 +11,7 @@ from dibs.ledger.job_info import JobInfo, JobSelection
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Run
-from tests.waiting import PATIENCE, receive, until
+from tests.waiting import TIMEOUT, receive, until
 
 
 def status(broker: Broker, job_id: str) -> str | None:
@@ -86,15 +86,15 @@ def cancel_what_is_asked(consumer: Consumer, held: Sequence[Delivery] = (), *, w
         left = deadline - time.monotonic()
         if left <= 0:
             return []
-        patience = consumer.timeout()
-        select.select([consumer], [], [], min(left, 0.2 if patience is None else max(0.01, patience)))
+        timeout = consumer.timeout()
+        select.select([consumer], [], [], min(left, 0.2 if timeout is None else max(0.01, timeout)))
         consumer.receive(0)
     mine = [each for each in told if not held or each in held]
     consumer.settle([(each, Cancelled()) for each in mine])
     return [each.message.id for each in mine]
 
 
-def see_cancelled(broker: Broker, consumer: Consumer, job_id: str, *, within: float = PATIENCE) -> list[str]:
+def see_cancelled(broker: Broker, consumer: Consumer, job_id: str, *, within: float = TIMEOUT) -> list[str]:
     """Receive, cancelling what is asked for, until that job is cancelled. Return what came and was not cancelled.
 
     Where the broker cancels what waits by itself nothing needs to be received for that.

@@ -21,7 +21,7 @@ from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
 from tests.conformance.holder import Holder
 from tests.conformance.model import Job, Model, Place
 from tests.remote import RemoteConsumer
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.worlds import World
 
 #: The most that a consumer holds in a test.
@@ -138,7 +138,7 @@ class Machine(RuleBasedStateMachine):
         sure = [job for job in waiting if job.is_due and not job.is_returning]
         count = min(wanted, len(expected))
 
-        got = holder.receive(count, within=PATIENCE) if count else holder.receive(wanted, within=0.0)
+        got = holder.receive(count, within=TIMEOUT) if count else holder.receive(wanted, within=0.0)
 
         self._log.append(f"receive {got} by {holder.consumer}")
         assert len(got) >= count
@@ -367,7 +367,7 @@ class Machine(RuleBasedStateMachine):
         missing = {job.message.body for job in waiting if job.due is None or job.due < soon}
         missing |= {job.message.body for job in self.model.in_doubt() if not job.may_be_gone} - seen
         while missing:
-            got = last.receive(1, within=PATIENCE)
+            got = last.receive(1, within=TIMEOUT)
             assert got, f"never came: {[self.model.jobs[body] for body in missing]}"
             self._finish(last, got)
             missing -= {delivery.message.body for delivery in got}

@@ -10,7 +10,7 @@ from dibs.model.message import new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, cancel_what_is_asked, life, see_cancelled, status
 from tests.remote import RemoteConsumer
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.worlds import World
 
 
@@ -76,7 +76,7 @@ def test_whoever_waits_for_a_job_is_told_that_it_was_cancelled(world: World) -> 
 
     consumer = broker.consume(["a"], limit=10)
     assert see_cancelled(broker, consumer, message.id) == []
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.status == "cancelled"
     assert broker.ledger.endings([message.id])[message.id].status == "cancelled"
@@ -105,7 +105,7 @@ def test_who_runs_a_job_is_told_to_cancel_it(world: World) -> None:
     assert list(consumer.cancelled()) == []
     found = life(broker, first.id, lambda found: found.status == "cancelled")
     assert [each.outcome for each in found.runs] == ["cancelled"]
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.status == "cancelled"
     consumer.settle([(held[second.id], Done())])
@@ -138,7 +138,7 @@ def test_who_waits_on_the_descriptor_is_woken_by_a_cancel(world: World) -> None:
 
     broker.cancel([held.message.id])
 
-    assert cancel_what_is_asked(consumer, [held], within=PATIENCE) == [held.message.id]
+    assert cancel_what_is_asked(consumer, [held], within=TIMEOUT) == [held.message.id]
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_a_job_that_ends_before_it_is_cancelled_has_ended_so_for_all(world: Worl
     broker.cancel([message.id])
     consumer.settle([(held, outcome)])
 
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.status == wanted
     for handle in (broker, world.open()):
@@ -285,7 +285,7 @@ def test_cancelling_twice_is_as_good_as_once(world: World) -> None:
     answered = broker.cancel([message.id])
 
     assert answered == {message.id: "requested"}
-    assert cancel_what_is_asked(consumer, [held], within=PATIENCE) == [message.id]
+    assert cancel_what_is_asked(consumer, [held], within=TIMEOUT) == [message.id]
     life(broker, message.id, lambda found: found.status == "cancelled")
 
 
@@ -299,8 +299,8 @@ def test_a_cancel_of_a_waiting_job_outlives_a_restart(world: World) -> None:
 
     again = world.open()
     consumer = again.consume(["a"], limit=2)
-    assert see_cancelled(again, consumer, waiting.id, within=3 * PATIENCE) == []
-    assert see_cancelled(again, consumer, delayed.id, within=3 * PATIENCE) == []
+    assert see_cancelled(again, consumer, waiting.id, within=3 * TIMEOUT) == []
+    assert see_cancelled(again, consumer, delayed.id, within=3 * TIMEOUT) == []
 
 
 def test_a_cancel_of_a_running_job_outlives_a_restart(world: World) -> None:
@@ -315,7 +315,7 @@ def test_a_cancel_of_a_running_job_outlives_a_restart(world: World) -> None:
     world.restart()
 
     again = world.open()
-    assert see_cancelled(again, again.consume(["a"], limit=1), message.id, within=3 * PATIENCE) == []
+    assert see_cancelled(again, again.consume(["a"], limit=1), message.id, within=3 * TIMEOUT) == []
 
 
 def test_a_job_that_was_cancelled_is_not_among_what_waits(world: World) -> None:

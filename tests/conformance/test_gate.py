@@ -13,7 +13,7 @@ from dibs.tools.move.mover import Mover
 from tests.conformance.asking import drain_until, found, life
 from tests.conformance.gated import API, Shop, work
 from tests.remote import RemoteConsumer
-from tests.waiting import PATIENCE, receive, until
+from tests.waiting import TIMEOUT, receive, until
 from tests.waiting import job as message
 
 HOUR = 3600
@@ -29,7 +29,7 @@ def shop(app):
 
 @pytest.fixture
 def patient_drain(monkeypatch):
-    monkeypatch.setattr("dibs.execution.drain._PATIENCE", PATIENCE)
+    monkeypatch.setattr("dibs.execution.drain._TIMEOUT", TIMEOUT)
 
 
 def retry(delivery, delay):
@@ -315,7 +315,7 @@ def test_the_own_id_of_a_merged_call_leads_to_its_job(shop):
 
     shop.end(job, Dead("failed", ""))
 
-    assert ending.result(PATIENCE).status == "dead"
+    assert ending.result(TIMEOUT).status == "dead"
     assert app.broker.ledger.find(["own"])["own"].id == job.id
     shop.until(lambda: list(app.broker.ledger.endings(["own"])) == ["own"])
     shop.until(lambda: app.control.replay("own") == 1)

@@ -12,7 +12,7 @@ from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, life, listed, snapshot, status
-from tests.waiting import PATIENCE, job, receive, until
+from tests.waiting import TIMEOUT, job, receive, until
 from tests.worlds import World
 
 
@@ -400,11 +400,11 @@ def test_each_namespace_lists_its_own_jobs(world: World) -> None:
     assert listed(right) == []
     assert right.ledger.job(message.id) is None
     consumer = left.consume(["a"], limit=1)
-    assert right.ledger.watch(message.id, is_ours=False).result(PATIENCE) is None
+    assert right.ledger.watch(message.id, is_ours=False).result(TIMEOUT) is None
     consumer.settle([(each, Done(b"1", run=a_run())) for each in receive(consumer, 1)])
     life(left, message.id, lambda found: found.status == "done")
     assert right.ledger.endings([message.id]) == {}
-    assert right.ledger.watch(message.id, is_ours=False).result(PATIENCE) is None
+    assert right.ledger.watch(message.id, is_ours=False).result(TIMEOUT) is None
 
 
 # Waiting for the end
@@ -423,7 +423,7 @@ def test_whoever_waits_is_told_how_the_job_ended_by_another_ones_settle(world: W
     consumer.settle([(done, Done(b"42", run=a_run()))])
     consumer.settle([(dead, Dead("failed", "boom", run=a_run())), (cancelled, Cancelled(a_run()))])
 
-    first, second, third = (future.result(PATIENCE) for future in futures)
+    first, second, third = (future.result(TIMEOUT) for future in futures)
     assert first is not None
     assert (first.status, first.result) == ("done", b"42")
     assert second is not None
@@ -440,7 +440,7 @@ def test_another_process_that_waits_is_told_too(world: World) -> None:
 
     consumer.settle([(delivery, Done(b"42", run=a_run()))])
 
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert (ending.status, ending.result) == ("done", b"42")
 
@@ -451,8 +451,8 @@ def test_who_asks_after_the_end_is_told_at_once(world: World, is_ours: bool) -> 
     done = settled(broker, job("a"), Done(b"42", note=None, run=a_run()))
     dead = settled(broker, job("a"), Dead("buried", "no", run=a_run()))
 
-    first = broker.ledger.watch(done, is_ours=is_ours).result(PATIENCE)
-    second = broker.ledger.watch(dead, is_ours=is_ours).result(PATIENCE)
+    first = broker.ledger.watch(done, is_ours=is_ours).result(TIMEOUT)
+    second = broker.ledger.watch(dead, is_ours=is_ours).result(TIMEOUT)
 
     assert first is not None
     assert (first.status, first.result) == ("done", b"42")
@@ -461,7 +461,7 @@ def test_who_asks_after_the_end_is_told_at_once(world: World, is_ours: bool) -> 
 
 
 def test_who_waits_for_an_unknown_job_is_told_that(world: World) -> None:
-    assert world.open().ledger.watch(new_id(), is_ours=False).result(PATIENCE) is None
+    assert world.open().ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
 
 
 def test_a_job_that_comes_again_is_not_over(world: World) -> None:
@@ -475,7 +475,7 @@ def test_a_job_that_comes_again_is_not_over(world: World) -> None:
 
     assert not future.done()
     consumer.settle([(again, Done(b"2", run=a_run()))])
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.result == b"2"
 
@@ -487,7 +487,7 @@ def test_who_waits_for_what_is_not_kept_is_told_that_it_is_over(world: World) ->
 
     consumer.settle([(delivery, Done(b"42", run=a_run()))])
 
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.status in {"done", "forgotten"}
 
@@ -505,7 +505,7 @@ def test_many_can_wait_at_once_and_each_is_told_its_own(world: World) -> None:
         consumer.settle([(each, Done(each.message.body, run=a_run())) for each in got])
         left -= len(got)
 
-    endings = [future.result(PATIENCE) for future in futures]
+    endings = [future.result(TIMEOUT) for future in futures]
     assert [ending and ending.result for ending in endings] == [message.body for message in messages]
 
 
@@ -518,7 +518,7 @@ def test_who_waits_no_more_is_left_alone(world: World) -> None:
     assert given_up.cancel()
     consumer.settle([(first, Done(b"1", run=a_run())), (second, Done(b"2", run=a_run()))])
 
-    ending = kept.result(PATIENCE)
+    ending = kept.result(TIMEOUT)
     assert ending is not None
     assert ending.result == b"2"
     assert given_up.cancelled()
@@ -531,7 +531,7 @@ def test_two_who_wait_for_one_job_are_both_told(world: World) -> None:
 
     consumer.settle([(delivery, Done(b"1", run=a_run()))])
 
-    assert [ending and ending.result for ending in (future.result(PATIENCE) for future in futures)] == [b"1", b"1"]
+    assert [ending and ending.result for ending in (future.result(TIMEOUT) for future in futures)] == [b"1", b"1"]
 
 
 @pytest.mark.parametrize("outcome", [Done(b"1", run=a_run()), Dead("failed", "boom", run=a_run()), Cancelled()])
@@ -541,11 +541,11 @@ def test_who_waited_and_asks_again_is_told_the_same(world: World, outcome: Outco
         consumer, (delivery,) = take(broker, job("a"))
         first = broker.ledger.watch(delivery.message.id, is_ours=True)
         consumer.settle([(delivery, outcome)])
-        told = first.result(PATIENCE)
+        told = first.result(TIMEOUT)
 
         again = broker.ledger.watch(delivery.message.id, is_ours=True)
 
-        assert again.result(PATIENCE) == told
+        assert again.result(TIMEOUT) == told
         consumer.close()
 
 
@@ -588,7 +588,7 @@ def test_a_replayed_job_starts_anew(world: World) -> None:
     consumer = broker.consume(["a"], limit=1)
     (once_more,) = receive(consumer, 1)
     consumer.settle([(once_more, Done(b"3", run=a_run()))])
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert (ending.status, ending.result) == ("done", b"3")
 

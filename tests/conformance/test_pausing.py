@@ -5,7 +5,7 @@ from __future__ import annotations
 from dibs.brokers.contract import Broker, Consumer
 from dibs.outcome import Done
 from tests.conformance.asking import status
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.worlds import World
 
 
@@ -77,7 +77,7 @@ def test_what_runs_goes_on(world: World) -> None:
     consumer.receive(0)
     consumer.settle([(held, Done(b"1"))])
 
-    ending = broker.ledger.watch(held.message.id, is_ours=True).result(PATIENCE)
+    ending = broker.ledger.watch(held.message.id, is_ours=True).result(TIMEOUT)
     assert ending is not None
     assert ending.status == "done"
 

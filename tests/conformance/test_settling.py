@@ -248,7 +248,7 @@ def test_closing_a_consumer_gives_back_what_it_holds(world: World) -> None:
     assert {delivery.message.attempt for delivery in again} == {1}
 
 
-def test_who_closes_without_patience_gives_back_what_it_holds_and_nothing_else(world: World) -> None:
+def test_who_closes_without_timeout_gives_back_what_it_holds_and_nothing_else(world: World) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
     consumer = broker.consume(["a"], limit=2)

@@ -9,12 +9,12 @@ from dibs import Done, Progress, UnknownJob
 from dibs.client import watch
 from dibs.ledger.job_info import Note
 from tests.conformance.asking import a_run, found, snapshot
-from tests.waiting import PATIENCE, receive, until
+from tests.waiting import TIMEOUT, receive, until
 
 
 @pytest.fixture
 def job(app, monkeypatch):
-    monkeypatch.setattr(watch, "LAG", PATIENCE)
+    monkeypatch.setattr(watch, "LAG", TIMEOUT)
     return app.task(name="work")(lambda: 7).enqueue()
 
 

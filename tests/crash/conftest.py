@@ -13,7 +13,7 @@ from dibs.ledger.job_info import JobInfo, Status
 from dibs.model.message import new_id
 from tests.crash import plain_tasks, tasks
 from tests.evidence import Event, events
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.workers import Worker
 from tests.worlds import World
 
@@ -82,7 +82,7 @@ class Stage:
         """Return what the tasks recorded so far."""
         return events(self._log, kind)
 
-    def wait_for(self, kind: str, count: int, *, within: float = PATIENCE) -> list[Event]:
+    def wait_for(self, kind: str, count: int, *, within: float = TIMEOUT) -> list[Event]:
         """Wait until so many events of that kind were recorded, and return them."""
         until(lambda: len(self.events(kind)) >= count, within=within)
         return self.events(kind)

@@ -35,7 +35,7 @@ from tests.worlds import MemoryWorld
 #: Lines that a worker may say of one outage: two connections are lost and come back, and what is settled late.
 CALM = 12
 #: `handover_timeout` of an impatient producer, and what an error may come later on a busy machine, in seconds.
-PATIENCE, SLACK = 3.0, 15.0
+TIMEOUT, SLACK = 3.0, 15.0
 
 
 class Behind(MemoryWorld):
@@ -84,7 +84,7 @@ def operator(node: Node) -> Iterator[BlockingChannel]:
 
 def impatient(stage: Stage):
     """Shorten the producer's timeout for a block in which calls are expected to fail."""
-    return mock.patch.object(stage.app.broker, "_timeout", PATIENCE)
+    return mock.patch.object(stage.app.broker, "_timeout", TIMEOUT)
 
 
 def run_cli(url: str, *arguments: str) -> subprocess.Popen[str]:
@@ -135,7 +135,7 @@ def assert_told_in_time(load: Load) -> None:
     assert {type(error) for error in load.errors} <= {BrokerUnavailable, BrokerBusy, HandoverUncertain}
     assert all(error.ids for error in load.errors if isinstance(error, HandoverUncertain))
     assert not any("guest:guest" in str(error) for error in load.errors)
-    assert load.longest_call < PATIENCE + SLACK
+    assert load.longest_call < TIMEOUT + SLACK
 
 
 def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: Stage, rabbit_node: Node) -> None:
@@ -159,7 +159,7 @@ def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: S
     said, _ = command.communicate(timeout=60)
     assert command.returncode == 0 or (
         command.returncode == 1 and "can't be reached" in said
-    )  # slower than its patience
+    )  # slower than its timeout
     assert "Traceback" not in said
 
 
@@ -232,7 +232,7 @@ def test_packets_that_vanish_are_noticed_on_both_sides(
         began = time.monotonic()
         with impatient(stage), pytest.raises((HandoverUncertain, BrokerUnavailable)):
             stage.enqueue("work", "never answered for")
-        assert time.monotonic() - began < PATIENCE + SLACK
+        assert time.monotonic() - began < TIMEOUT + SLACK
         until(lambda: "No connection" in worker.log)
     stage.enqueue("work", "after")
 

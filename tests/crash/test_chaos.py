@@ -141,7 +141,7 @@ class Crew(scenario.Crew):
             while not any(info.ready for info in tasks.app.broker.queues([tasks.PLAIN])):
                 pass
 
-scenario.Crew, scenario._COUNT_PATIENCE = Crew, 0
+scenario.Crew, scenario._COUNT_TIMEOUT = Crew, 0
 sys.exit(scenario.run_chaos(scenario.Options(plan=Plan(seed=7, jobs=5, seconds=5), url=sys.argv[2])))
 """
 

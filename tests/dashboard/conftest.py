@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 
 from tests.dashboard.scenes import Scene
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 #: It asks nobody outside for anything. Its profile is a new and empty one.
 FLAGS = [
@@ -47,7 +47,7 @@ def browser() -> Iterator[Browser]:
     """The system's own Chromium. Playwright runs an event loop on this thread, so it must end with the file."""
     found = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
     assert found, "There is no Chromium. tools/setup system installs it."
-    expect.set_options(timeout=PATIENCE * 1000)
+    expect.set_options(timeout=TIMEOUT * 1000)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=found, args=FLAGS)
         yield browser

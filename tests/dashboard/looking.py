@@ -9,7 +9,7 @@ from typing import Any, Literal
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page
 
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 Mode = Literal["light", "dark", "phone"]
 MODES: tuple[Mode, ...] = ("light", "dark", "phone")
@@ -83,7 +83,7 @@ class Eye:
 def eye(browser: Browser, mode: Mode = "light", **options: Any) -> Iterator[Eye]:
     """Lend an empty tab without cookies. A new tab is expensive, so one is reused unless there are `options`."""
     context = browser.contexts[0] if browser.contexts and not options else browser.new_context(**options)
-    context.set_default_timeout(PATIENCE * 1000)
+    context.set_default_timeout(TIMEOUT * 1000)
     page = context.pages[0] if context.pages else context.new_page()
     tab = Eye(page)
     tab.switch(mode)

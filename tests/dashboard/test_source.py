@@ -126,7 +126,7 @@ def test_how_far_a_ledger_was_read_is_told_while_it_is_read_first(
 def test_threads_are_left_to_others_while_a_ledger_is_read_first(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "_PATIENCE", 0.1)
+    monkeypatch.setattr(module, "_TIMEOUT", 0.1)
     source, is_read = DataSource(scene.app, hides_arguments=False), threading.Event()
     monkeypatch.setattr(scene.broker.ledger, "refresh", lambda: is_read.wait(60))
     scene.send("default")

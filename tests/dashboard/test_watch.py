@@ -42,7 +42,7 @@ class Looks:
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_SILENCE", 60.0)
     monkeypatch.setattr(module, "_PERIOD", 0.001)
-    monkeypatch.setattr(module, "_PATIENCE", 0.01)
+    monkeypatch.setattr(module, "_TIMEOUT", 0.01)
 
 
 def why_late(seconds: float) -> str:

@@ -11,7 +11,7 @@ from pathlib import Path
 import django
 import pytest
 
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 collect_ignore = ["project", *["newest"] * (django.VERSION < (6,))]
 SOURCE = Path(__file__).with_name("project")
@@ -53,7 +53,7 @@ class Project:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=4 * PATIENCE,
+            timeout=4 * TIMEOUT,
             check=False,
         )
         assert ran.returncode == code, ran.stdout
@@ -70,7 +70,7 @@ class Project:
             options |= {"cwd": cwd or self.elsewhere, "env": os.environ | self.env, "stdout": log, "stderr": log}
             process = self._stack.enter_context(subprocess.Popen([sys.executable, *words], **options))
         self._stack.callback(process.kill)
-        self._stack.callback(process.wait, PATIENCE)
+        self._stack.callback(process.wait, TIMEOUT)
         self._stack.callback(process.terminate)
         return process
 

@@ -6,7 +6,7 @@ import pytest
 
 import dibs
 from tests.test_floors import MODULES, belongs_to, imports_of
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 
 def test_the_package_uses_only_the_public_api_with_named_exceptions():
@@ -35,7 +35,7 @@ def test_a_worker_in_another_directory_finds_the_file_and_the_tasks(project):
     """)
     worker.terminate()
 
-    assert (results, worker.wait(PATIENCE)) == ("42 exported", 0)
+    assert (results, worker.wait(TIMEOUT)) == ("42 exported", 0)
     assert "mysite.tasks cannot be imported" in project.log
     assert "task=shop.tasks.double" in project.log
     assert (project.directory / "dibs.db").exists()
@@ -188,5 +188,5 @@ def test_a_runner_that_does_not_know_django_never_touches_the_real_queue(project
         """,
     )
 
-    assert project.start("-m", runner, "test_plain.py", cwd=project.directory).wait(4 * PATIENCE) == 0
+    assert project.start("-m", runner, "test_plain.py", cwd=project.directory).wait(4 * TIMEOUT) == 0
     assert not (project.directory / "dibs.db").exists()

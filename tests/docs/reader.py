@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.workers import ROOT, Worker
 
 DOCS = ROOT / "docs"
@@ -102,7 +102,7 @@ class Reader:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=4 * PATIENCE,
+            timeout=4 * TIMEOUT,
             check=False,
         )
         print(f"$ {command[-1]}\n{ran.stdout}")  # pytest shows it if the test fails

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.workers import is_alive
 
 JOBS = """
@@ -72,7 +72,7 @@ class Project:
         return self.start("-uWerror", "host.py")
 
     def run(self, code):
-        return self.host(code).wait(3 * PATIENCE)
+        return self.host(code).wait(3 * TIMEOUT)
 
     def wait_for(self, text, count=1):
         until(lambda: self.log.count(text) >= count)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.proxy import Proxy
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +25,7 @@ def test_the_block_runs_during_an_outage_and_the_worker_starts_after_it(project,
         proxy.accept()
         host.stdin.close()
 
-        assert host.wait(2 * PATIENCE) == 0
+        assert host.wait(2 * TIMEOUT) == 0
 
 
 @pytest.mark.rabbitmq

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import AppNotFound, BadOption, Dibs
 from tests.embedded.conftest import JOBS
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def test_a_script_runs_its_own_tasks(project, file, command):
     project.write("shop/__init__.py", "")
     project.write(file, JOBS, f"if __name__ == '__main__':{RUN_ONE}")
 
-    assert project.start("-Werror", command).wait(PATIENCE) == 0
+    assert project.start("-Werror", command).wait(TIMEOUT) == 0
 
     (pid,) = project.supervisors
     assert f"ran {pid}" in project.log
@@ -75,7 +75,7 @@ def test_the_worker_has_the_modules_path_and_url_of_the_host_and_leaves_its_sign
 def test_a_failed_start_is_raised_in_the_host(project, code, error, text):
     project.write("script.py", JOBS, code)
 
-    assert project.start("script.py").wait(PATIENCE) == 1
+    assert project.start("script.py").wait(TIMEOUT) == 1
     assert text in project.log.partition(f"dibs.errors.{error}: ")[2]
 
 
@@ -116,7 +116,7 @@ def test_a_module_that_starts_a_worker_starts_none_when_dibs_imports_it(project,
     project.write("web.py", "import jobs")
     project.write("jobs.py", JOBS, "app.worker().__enter__()")
 
-    assert project.start(*command.split()).wait(PATIENCE) == 0
+    assert project.start(*command.split()).wait(TIMEOUT) == 0
     until(lambda: len(project.supervisors) == workers)
 
 
@@ -130,7 +130,7 @@ def test_a_running_job_finishes_even_if_systemd_has_signalled_the_worker_too(pro
     project.wait_for("leaving")
     project.write("release", "")
 
-    assert host.wait(PATIENCE) == 0
+    assert host.wait(TIMEOUT) == 0
 
 
 def test_a_second_ctrl_c_ends_the_grace_period(project):
@@ -244,6 +244,6 @@ def test_under_uwsgi_only_a_stop_waits_for_the_job(project, handled, waits):
     project.wait_for("stopping;" if waits else "left")
     project.write("release", "")
 
-    assert host.wait(PATIENCE) == 0
+    assert host.wait(TIMEOUT) == 0
     assert not (waits and project.has_worker())
     assert project.log.count("holding") == 1

@@ -11,7 +11,7 @@ import pytest
 
 from dibs import Dibs
 from tests.embedded.conftest import JOBS
-from tests.waiting import PATIENCE, job, until
+from tests.waiting import TIMEOUT, job, until
 from tests.workers import ROOT, is_alive
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ def serve(project, listener, command):
 
 
 def get(listener):
-    return httpx.get(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=PATIENCE, trust_env=False).json()
+    return httpx.get(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT, trust_env=False).json()
 
 
 def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
@@ -48,7 +48,7 @@ def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
     assert get(listener) == ["Welcome, Ada"]
     assert not is_alive(project.supervisors[0])
     server.terminate()
-    server.wait(PATIENCE)
+    server.wait(TIMEOUT)
     assert not project.has_worker()
 
 
@@ -71,7 +71,7 @@ def test_each_server_process_has_one_worker(project, listener, command, greeting
 
     assert get(listener) == [greeting]
     server.terminate()
-    server.wait(PATIENCE)
+    server.wait(TIMEOUT)
 
     until(lambda: not project.has_worker())
     assert len(project.supervisors) == 2
@@ -134,7 +134,7 @@ def test_a_recycled_server_process_does_not_wait_for_its_job(project, listener, 
     assert get(listener) == "up"
     project.write("release", "")
 
-    site.job("held").result(timeout=PATIENCE)
+    site.job("held").result(timeout=TIMEOUT)
     assert project.log.count("holding") == 1
 
 
@@ -142,7 +142,7 @@ def test_a_worker_that_cannot_start_stops_gunicorn_only_at_its_boot(project, lis
     project.write("release", "")
     project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")
     project.write("down", "")
-    assert serve(project, listener, GUNICORN).wait(PATIENCE) == 3
+    assert serve(project, listener, GUNICORN).wait(TIMEOUT) == 3
     (project.directory / "down").unlink()
     server = serve(project, listener, GUNICORN)
     assert get(listener) == "up"
@@ -164,7 +164,7 @@ def test_a_server_that_stops_waits_for_its_job(project, listener, site):
     project.wait_for("stopping;")
     project.write("release", "")
 
-    assert server.wait(PATIENCE) == 0
+    assert server.wait(TIMEOUT) == 0
     assert not project.has_worker()
     assert site.job("held").status() == "done"
 

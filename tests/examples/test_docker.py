@@ -10,7 +10,7 @@ import yaml
 
 from dibs.cli.main import _parser
 from tests.docs.reader import Reader
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.workers import ROOT, Worker
 
 EXAMPLE = ROOT / "examples" / "docker"
@@ -50,7 +50,7 @@ def test_the_worker_answers_a_request_to_the_web_server(tmp_path):
             until(lambda: "running on" in log.read_text())
             url = re.search(r"running on (\S+)", log.read_text())[1]
 
-            answer = httpx.post(f"{url}/greetings/Ada", trust_env=False, timeout=2 * PATIENCE)
+            answer = httpx.post(f"{url}/greetings/Ada", trust_env=False, timeout=2 * TIMEOUT)
         finally:
             web.kill()
 

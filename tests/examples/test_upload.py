@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.dashboard import conftest as dashboard
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 from tests.workers import ROOT
 
 browser = dashboard.browser
@@ -25,7 +25,7 @@ def url(tmp_path):
 
 
 def visit(context, url):
-    context.set_default_timeout(PATIENCE * 1000)
+    context.set_default_timeout(TIMEOUT * 1000)
     page = context.new_page()
     page.goto(url)
     return page
@@ -49,7 +49,7 @@ def test_users_watch_cancel_and_list_only_their_own_uploads(browser, url):
         expect(bar).not_to_have_attribute("value", bar.get_attribute("value"))
 
         job = f"{url}/jobs/{long.get_attribute('id')}"
-        other.set_default_timeout(PATIENCE * 1000)
+        other.set_default_timeout(TIMEOUT * 1000)
         other.request.get(url)
         assert other.request.get(f"{url}/jobs").json() == []
         assert other.request.get(f"{job}/events").status == 404

@@ -9,7 +9,7 @@ import pytest
 
 from dibs import BadArguments, JobFailed, ResultPending
 from dibs.testing import worker
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 
 @pytest.fixture(autouse=True)
@@ -109,7 +109,7 @@ def test_a_stop_hook_that_enqueues_does_not_restart_the_drain(sandbox, app, doub
 
 
 def test_threads_take_turns(double, events, monkeypatch):
-    monkeypatch.setattr(worker, "_TURN", PATIENCE)
+    monkeypatch.setattr(worker, "_TURN", TIMEOUT)
 
     with ThreadPoolExecutor(8) as pool:
         results = list(pool.map(lambda number: double.enqueue(number).result(0), range(40)))

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import BadArguments, BadTask, Dibs, Done, Limit, ResultPending, UnknownTask, UsageError
 from dibs.testing import Sandbox, broker
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 
 def test_a_connected_app_gets_an_empty_broker_and_then_its_own_again(app, double):
@@ -118,7 +118,7 @@ def test_many_jobs_can_wait_for_their_children(sandbox, app, double):
 
 
 def test_a_wait_for_a_job_that_nothing_runs_fails(sandbox, double, monkeypatch):
-    monkeypatch.setattr(broker, "_PATIENCE", 0.01)
+    monkeypatch.setattr(broker, "_TIMEOUT", 0.01)
 
     with pytest.raises(ResultPending, match="eager"):
         double.enqueue(1).result()
@@ -127,7 +127,7 @@ def test_a_wait_for_a_job_that_nothing_runs_fails(sandbox, double, monkeypatch):
 
 
 def test_an_async_test_can_drain_while_a_view_waits(sandbox, app, double, monkeypatch):
-    monkeypatch.setattr(broker, "_PATIENCE", PATIENCE)
+    monkeypatch.setattr(broker, "_TIMEOUT", TIMEOUT)
 
     async def test():
         view = asyncio.create_task(double.enqueue(21).aresult())

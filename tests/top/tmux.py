@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 
 
 class Tmux:
@@ -64,7 +64,7 @@ class Tmux:
 
     def wait_until(self, condition):
         """Return the first screen that meets a condition. Each look starts a process, so looks are rare."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not condition(screen := self.screen):
             assert time.monotonic() < deadline, screen
             time.sleep(0.1)
@@ -77,6 +77,6 @@ class Tmux:
             capture_output=True,
             text=True,
             check=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         return ran.stdout

@@ -25,12 +25,12 @@ def take_in(
     screen: io.StringIO,
     monkeypatch: pytest.MonkeyPatch,
     *,
-    patience: float = 0.0,
+    timeout: float = 0.0,
     fails: bool = False,
     missed: int = 0,
 ) -> str:
     ledger: Any = SimpleNamespace(on_progress=None, missed=missed)
-    monkeypatch.setattr(catching_up, "_PATIENCE", patience)
+    monkeypatch.setattr(catching_up, "_TIMEOUT", timeout)
     monkeypatch.setattr("sys.stderr", screen)
     monkeypatch.setenv("TERM", "xterm")
     with catching_up.catching_up(ledger):
@@ -65,13 +65,13 @@ def test_the_bar_fits_on_one_row_which_is_all_that_can_be_taken_away(monkeypatch
 
 
 def test_what_went_before_it_was_read_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    said = take_in(io.StringIO(), monkeypatch, patience=60.0, missed=1200)
+    said = take_in(io.StringIO(), monkeypatch, timeout=60.0, missed=1200)
 
     assert said.startswith("dibs: 1,200 entries of the ledger were deleted before they were read,")
 
 
 def test_where_it_takes_no_time_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert take_in(Terminal(), monkeypatch, patience=60.0) == ""
+    assert take_in(Terminal(), monkeypatch, timeout=60.0) == ""
 
 
 def test_where_nobody_looks_on_nothing_is_drawn(monkeypatch: pytest.MonkeyPatch) -> None:

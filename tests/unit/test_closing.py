@@ -12,7 +12,7 @@ import pytest
 
 from dibs import Dibs, ResultPending
 from dibs.ledger.job_info import JobSelection
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 PROGRAM = """
 import asyncio, atexit, sys, threading
@@ -54,7 +54,7 @@ def test_jobs_are_stored_and_recorded_in_every_phase(shared_world, phase):
         [*command, shared_world.url, getattr(shared_world, "namespace", "")],
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
 

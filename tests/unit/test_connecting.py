@@ -19,14 +19,14 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.model.url import parse
 from tests.proxy import Proxy
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.workers import Worker
 
 
 @pytest.fixture
 def listener():
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         yield listener
 
 
@@ -36,7 +36,7 @@ def test_a_signal_stops_a_worker_that_is_still_connecting(listener, tmp_path, nu
     with Worker("tests.interop.tasks:app", "-p", "1", directory=tmp_path, env=env) as worker, listener.accept()[0]:
         worker.signal(number)
 
-        assert worker.wait(PATIENCE) == 0, worker.log
+        assert worker.wait(TIMEOUT) == 0, worker.log
         assert "Traceback" not in worker.log
 
 
@@ -102,7 +102,7 @@ def test_late_frames_of_a_closed_channel_are_dropped_in_silence(rabbit_node, cap
         return number, (await Channel.open(connection)).raw.channel_number
 
     with contextlib.closing(connect(rabbit_node.url)) as broker:
-        old, new = broker._producer().link.run(deliver_late, PATIENCE, "testing")
+        old, new = broker._producer().link.run(deliver_late, TIMEOUT, "testing")
 
     assert old != new
     assert [record for record in caplog.records if record.name.startswith("pika")] == []

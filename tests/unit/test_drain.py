@@ -195,7 +195,7 @@ def test_what_a_job_sets_as_context_is_not_there_for_the_next_one(app: Dibs) -> 
 def test_a_job_that_waits_for_another_one_is_told_that_nobody_runs_it(
     app: Dibs, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
-    monkeypatch.setattr("dibs.execution.run._PATIENCE", 0.01)
+    monkeypatch.setattr("dibs.execution.run._TIMEOUT", 0.01)
     step = app.task(name="step")(lambda: "done")
     over = step.enqueue()
     app.drain()
@@ -382,6 +382,6 @@ def test_a_broker_that_is_slow_is_not_taken_for_an_empty_one(monkeypatch: pytest
     assert drain._next(cast("Broker", slow), cast("Consumer", slow), ["q"]) is not None
     assert drain._next(cast("Broker", empty), cast("Consumer", empty), ["q"]) is None
 
-    monkeypatch.setattr(drain, "_PATIENCE", 0.0)
+    monkeypatch.setattr(drain, "_TIMEOUT", 0.0)
     withholding = SlowBroker(asked=100)
     assert drain._next(cast("Broker", withholding), cast("Consumer", withholding), ["q"]) is None

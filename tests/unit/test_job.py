@@ -34,7 +34,7 @@ from dibs import (
     current_job,
 )
 from dibs.model.message import new_id
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -391,7 +391,7 @@ def test_whoever_waits_for_what_is_not_kept_is_told_when_it_is_over(app: Dibs) -
 
     app.drain()
 
-    ending = waiting.result(PATIENCE)
+    ending = waiting.result(TIMEOUT)
     assert ending is not None
     assert ending.status == "forgotten"
 
@@ -648,7 +648,7 @@ def test_inside_a_running_loop_the_blocking_calls_work_too(app: Dibs) -> None:
     job = ended(app, lambda: 7)
 
     async def ask() -> tuple[Any, str]:
-        return job.result(timeout=PATIENCE), job.status()
+        return job.result(timeout=TIMEOUT), job.status()
 
     assert asyncio.run(ask()) == (7, "done")
     assert asyncio.run(app.job(job.id).aresult()) == 7

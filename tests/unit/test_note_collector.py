@@ -198,9 +198,9 @@ def test_the_ledger_is_told_of_all_jobs_at_once_and_no_more_often_than_it_is_due
     collector.tell()
 
     assert client.told == [{"a": Note(Progress(2), ["other"]), "b": Note(None, ["line"])}]
-    patience = collector.patience(time.monotonic())
-    assert patience is not None
-    assert patience > 0
+    timeout = collector.timeout(time.monotonic())
+    assert timeout is not None
+    assert timeout > 0
 
 
 def test_words_of_one_run_are_put_together() -> None:
@@ -211,7 +211,7 @@ def test_words_of_one_run_are_put_together() -> None:
     collector.tell()
 
     assert client.told == [{"a": Note(Progress(1), ["line"])}]
-    assert collector.patience(time.monotonic()) is None
+    assert collector.timeout(time.monotonic()) is None
     assert collector.progress == {0: Progress(1)}
 
 
@@ -226,7 +226,7 @@ def test_the_last_word_of_a_run_that_ends_is_told_at_once() -> None:
 
     assert client.told[1:] == [{"a": Note(Progress(2), None)}]  # the log comes with the outcome
     assert collector.progress == {}
-    assert collector.patience(time.monotonic()) is None
+    assert collector.timeout(time.monotonic()) is None
 
 
 def test_of_many_short_runs_that_speak_the_ledger_is_told_now_and_then() -> None:

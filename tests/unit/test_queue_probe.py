@@ -19,6 +19,6 @@ def test_a_queue_may_answer_just_after_the_server(monkeypatch):
         monkeypatch.setattr(
             probe, "Channel", SimpleNamespace(open=AsyncMock(return_value=AsyncMock(close=end_stall)))
         )
-        return await probe.Probe(patience=0.01).depth(None, "mail")
+        return await probe.Probe(timeout=0.01).depth(None, "mail")
 
     assert asyncio.run(ask()) == (3, 1)

@@ -25,7 +25,7 @@ from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
+from tests.waiting import TIMEOUT, is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 
@@ -140,7 +140,7 @@ def test_an_owner_is_woken_when_it_released_something(world: RabbitWorld, monkey
 
     consumer.settle([(delivery, Released())])
 
-    assert select.select([consumer], [], [], PATIENCE)[0]
+    assert select.select([consumer], [], [], TIMEOUT)[0]
 
 
 def test_all_slots_fill_again_after_a_giving_back(world: RabbitWorld) -> None:
@@ -366,7 +366,7 @@ def test_a_closed_consumer_says_so(world: RabbitWorld) -> None:
 def test_all_comes_back_by_itself_when_the_server_is_killed(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
-    broker = world.open(handover_timeout=3 * PATIENCE)
+    broker = world.open(handover_timeout=3 * TIMEOUT)
     broker.send([job("a", str(number).encode()) for number in range(20)])
     consumer = broker.consume(["a"], limit=3)
     held = receive(consumer, 3)
@@ -376,7 +376,7 @@ def test_all_comes_back_by_itself_when_the_server_is_killed(
     sending.start()
     assert receive_nothing(consumer)
     rabbit_node.start()
-    sending.join(PATIENCE)
+    sending.join(TIMEOUT)
     consumer.settle([(delivery, Done()) for delivery in held])
 
     bodies = [delivery.message.body for delivery in held]

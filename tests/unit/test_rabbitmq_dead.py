@@ -17,7 +17,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.model.url import parse
 from dibs.outcome import Dead
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, receive, receive_exactly, until
+from tests.waiting import TIMEOUT, receive, receive_exactly, until
 from tests.worlds_rabbitmq import RabbitWorld
 from tests.worlds_sqlite import Process
 
@@ -136,7 +136,7 @@ def test_two_who_look_at_once_both_see_all(world: RabbitWorld) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
 
     assert lists == [ids] * 3
 

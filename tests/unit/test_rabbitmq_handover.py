@@ -48,7 +48,7 @@ from dibs.outcome import Dead, Done, RetryIn
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.unit.test_rabbitmq_ledger import wait_for_confirms
-from tests.waiting import PATIENCE, job, receive, receive_exactly, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
 
 
@@ -372,7 +372,7 @@ def test_an_unreachable_server_is_told_with_the_reason(rabbit_node, closed_port,
 
 
 def test_a_limit_of_connections_is_told_and_waited_for(world: RabbitWorld, rabbit_node: Node) -> None:
-    hurried, patient = world.open(handover_timeout=0.5), world.open(handover_timeout=PATIENCE)
+    hurried, patient = world.open(handover_timeout=0.5), world.open(handover_timeout=TIMEOUT)
 
     with ThreadPoolExecutor(1, thread_name_prefix="sender") as pool:
         rabbit_node.eval('ok = rabbit_vhost_limit:set(<<"/">>, [{<<"max-connections">>, 0}], <<"tests">>).')
@@ -441,7 +441,7 @@ def test_a_lower_limit_of_the_server_is_told_and_spares_the_others(world: Rabbit
 
 def test_a_full_queue_is_tried_again_until_there_is_room(world: RabbitWorld) -> None:
     declare_small(world)
-    impatient, patient = world.open(), world.open(handover_timeout=PATIENCE)
+    impatient, patient = world.open(), world.open(handover_timeout=TIMEOUT)
     impatient.send([job("small")])
 
     with short_timeout(impatient, 1.5), pytest.raises((BrokerBusy, HandoverUncertain)):
@@ -456,7 +456,7 @@ def test_a_full_queue_is_tried_again_until_there_is_room(world: RabbitWorld) -> 
         bodies.add(delivery.message.body)
         consumer.settle([(delivery, Done())])
 
-    waiting.join(PATIENCE)
+    waiting.join(TIMEOUT)
     assert not waiting.is_alive()
 
 
@@ -483,7 +483,7 @@ def test_an_alarm_blocks_producers_and_not_consumers(world: RabbitWorld, rabbit_
 
 
 def test_a_handover_that_is_interrupted_is_given_up(world: RabbitWorld, rabbit_node: Node) -> None:
-    broker = world.open(handover_timeout=PATIENCE)
+    broker = world.open(handover_timeout=TIMEOUT)
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a", b"before")])
     publisher = broker._producer()
@@ -557,7 +557,7 @@ def test_closing_ends_a_handover_that_waits(world: RabbitWorld, rabbit_node: Nod
         publisher = broker._producer()
         until(lambda: publisher._publisher and publisher._publisher.pending_count)
         broker.close()
-        sending.join(PATIENCE)
+        sending.join(TIMEOUT)
 
     assert isinstance(caught[0], HandoverUncertain)
 
@@ -673,7 +673,7 @@ def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
             until(lambda: broker._producer()._publisher.pending_count or sending.done())
             proxy.refuse()
             proxy.cut()
-            error = sending.exception(PATIENCE)
+            error = sending.exception(TIMEOUT)
 
     assert isinstance(error, HandoverUncertain)
     assert error.ids == ("one", "two")

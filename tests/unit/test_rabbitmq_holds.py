@@ -27,7 +27,7 @@ from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from dibs.worker.supervisor.crashes import put_off
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, is_idle_while_full, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, is_idle_while_full, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 
@@ -186,7 +186,7 @@ def test_the_owner_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -
     with retries_suspended():
         break_channel(consumer)
 
-        assert select.select([consumer], [], [], PATIENCE)[0]
+        assert select.select([consumer], [], [], TIMEOUT)[0]
         assert wait_readable_until(consumer, lambda: consumer.lost() == (held,))
     assert wait_readable_until(consumer, lambda: consumer.lost() == ())
     consumer.settle([(held, Done())])
@@ -508,7 +508,7 @@ def wait_readable_until(consumer: Consumer, condition: Callable[[], bool]) -> bo
     """Wait on the descriptor alone until a condition holds, as a supervisor does."""
     with contextlib.suppress(TimeoutError):
         while not condition():
-            if not select.select([consumer], [], [], PATIENCE)[0]:
+            if not select.select([consumer], [], [], TIMEOUT)[0]:
                 return False
             consumer.receive(0)
     return True

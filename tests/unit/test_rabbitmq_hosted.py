@@ -22,7 +22,7 @@ from dibs.outcome import Dead, Done, RetryIn
 from tests.conformance.asking import life, snapshot
 from tests.rabbit_releases import RELEASE
 from tests.unit.test_rabbitmq_renewal import hurry, relax
-from tests.waiting import PATIENCE, job, receive, receive_exactly, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_exactly, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld
 
 pytestmark = pytest.mark.releases
@@ -119,7 +119,7 @@ def test_a_move_that_leaves_many_jobs_reads_all_with_at_most_ten_consumers(world
         await reader.close()
         return len(taken)
 
-    assert broker._producer().link.run(read, PATIENCE, "reading") == 40
+    assert broker._producer().link.run(read, TIMEOUT, "reading") == 40
     assert max(crowds) == CONSUMERS
 
 
@@ -159,7 +159,7 @@ def test_a_result_above_the_limit_is_replaced_by_the_reason(world, caplog, is_aw
 
     consumer.settle([(large, Done(b"1" * 600_000)), (fitting, Done(b"2" * 500_000))])
 
-    told = [each.result(PATIENCE) for each in endings] or [
+    told = [each.result(TIMEOUT) for each in endings] or [
         life(broker, each.id, lambda info: info.status == "done") for each in sent
     ]
     assert [(each.status, len(each.result or b"")) for each in told] == [("done", 0), ("done", 500_000)]
@@ -205,7 +205,7 @@ def test_entries_lose_only_what_they_must():
 def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
     with (
         rabbit_node.virtual_host({"max-queues": queues}) as url,
-        closing(connect(url, handover_timeout=PATIENCE)) as broker,
+        closing(connect(url, handover_timeout=TIMEOUT)) as broker,
     ):
         batches = []
         producer = broker._producer()
@@ -223,7 +223,7 @@ def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, mo
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.republisher._FIRST_REPORT", 0.05)
     with (
         rabbit_node.virtual_host({"max-queues": 8}) as url,
-        closing(connect(url, handover_timeout=PATIENCE)) as broker,
+        closing(connect(url, handover_timeout=TIMEOUT)) as broker,
     ):
         broker.send([sent := job("a")])
         consumer = broker.consume(["a"], limit=1)
@@ -248,7 +248,7 @@ def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_n
         ending = producer.ledger.watch(sent.id, is_ours=True)
         consumer.settle([(delivery, Done(b"1")) for delivery in receive(consumer, 1)])
 
-        assert ending.result(PATIENCE).result == life(producer, sent.id, lambda info: info.result).result == b"1"
+        assert ending.result(TIMEOUT).result == life(producer, sent.id, lambda info: info.result).result == b"1"
         assert caplog.text == ""
         with closing(connect(url)) as another:
             another._producer()
@@ -264,7 +264,7 @@ def test_a_channel_limit_is_named(rabbit_node):
 
 
 def test_the_storage_check_fails_during_an_alarm_and_stores_nothing(world, rabbit_node, monkeypatch):
-    monkeypatch.setattr("dibs.brokers.rabbitmq.broker._STORAGE_TIMEOUT", PATIENCE)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.broker._STORAGE_TIMEOUT", TIMEOUT)
     broker = world.open()
     broker.check_storage()  # without the exchange
     consumer = broker.consume(["a"], limit=1)

@@ -50,7 +50,7 @@ from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from tests.conformance.asking import life, snapshot
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 _E = TypeVar("_E", bound=Entry)
@@ -77,7 +77,7 @@ def of_kind(world: RabbitWorld, kind: type[_E], count: int = 1, *, stream: str =
 
     def are_there() -> bool:
         with suppress(BrokerError):  # the stream is still being created
-            found[:] = link.run(read, PATIENCE, "testing")
+            found[:] = link.run(read, TIMEOUT, "testing")
         return len(found) >= count
 
     with closing(Link(parse(world.url), "test")) as link:
@@ -89,7 +89,7 @@ def wait_for_confirms(broker: Broker) -> None:
     """Wait until the ledger has confirmed all that the broker has written."""
     publisher, is_told = broker._producer(), threading.Event()
     publisher.link.post(publisher.journal.call_when_told, is_told.set)
-    assert is_told.wait(PATIENCE)
+    assert is_told.wait(TIMEOUT)
 
 
 def held(broker: Broker, *messages: Message) -> tuple[RabbitConsumer, dict[str, Delivery]]:
@@ -565,7 +565,7 @@ def test_jobs_go_on_during_an_alarm_and_are_recorded_behind_it(world: RabbitWorl
 def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(outcomes, "_PATIENCE", 0.2)
+    monkeypatch.setattr(outcomes, "_TIMEOUT", 0.2)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(Journal, "_answer", lambda *_: None)
     broker = world.open()
@@ -621,7 +621,7 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard: list[Callable[[], None]] = []
-    monkeypatch.setattr(outcomes, "_PATIENCE", 3600.0)
+    monkeypatch.setattr(outcomes, "_TIMEOUT", 3600.0)
     broker = world.open()
     message = job("a")
     consumer, by_id = held(broker, message)
@@ -678,7 +678,7 @@ def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
 def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outcomes, "_PATIENCE", 0.05)
+    monkeypatch.setattr(outcomes, "_TIMEOUT", 0.05)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
     monkeypatch.setattr(journal, "MOST_BYTES", 5000)
     monkeypatch.setattr(Journal, "_answer", lambda *_: None)

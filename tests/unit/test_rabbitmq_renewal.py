@@ -23,7 +23,7 @@ from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from tests.proxy import Proxy
 from tests.rabbit_node import Node
 from tests.rabbit_releases import RELEASE
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.worlds_rabbitmq import RabbitWorld, break_channel
 
 
@@ -411,7 +411,7 @@ def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld
         connection.abort()
         receiver.settlement.close_if_done(session)  # which closes the channel a moment later
 
-    receiver.link.run(lose, PATIENCE, "losing it")
+    receiver.link.run(lose, TIMEOUT, "losing it")
     broker.send([job("a")])
 
     assert len(receive(consumer, 1)) == 1

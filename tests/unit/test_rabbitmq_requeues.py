@@ -74,7 +74,7 @@ def test_requeues_do_not_hide_a_job_that_kills_workers(world):
 
 @pytest.mark.parametrize("obstacle", ["no binding", "full queue"])
 def test_a_message_that_cannot_be_copied_is_requeued(world, monkeypatch, obstacle):
-    monkeypatch.setattr(records, "_PATIENCE", 0.1)
+    monkeypatch.setattr(records, "_TIMEOUT", 0.1)
     declare_with_one_message(world, {})
     world.open().consume(["other"], limit=1)
     if obstacle == "full queue":

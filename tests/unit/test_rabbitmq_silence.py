@@ -12,7 +12,7 @@ from dibs.model.backoff import Backoff
 from tests.conformance.asking import status
 from tests.unit.test_rabbitmq_handover import short_timeout
 from tests.unit.test_rabbitmq_ledger import wait_for_confirms
-from tests.waiting import PATIENCE, job, receive, until
+from tests.waiting import TIMEOUT, job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld
 
 pytestmark = pytest.mark.releases
@@ -22,14 +22,14 @@ pytestmark = pytest.mark.releases
 def broker(rabbit_node):
     """A broker whose two confirm channels are open and idle."""
     with closing(RabbitWorld(rabbit_node)) as world:
-        made = world.open(handover_timeout=PATIENCE)
+        made = world.open(handover_timeout=TIMEOUT)
         made.send([job("a", id="first")])
         wait_for_confirms(made)
         yield made
 
 
 def watch_closely(owner, seconds=0.5):
-    """Shorten the watchdog's patience."""
+    """Shorten the watchdog's timeout."""
     owner._watchdog = ConfirmWatchdog(owner._on_silent, Backoff(first=seconds, limit=10.0, jitter=False))
 
 
@@ -116,7 +116,7 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
     with rabbit_node.alarm():
         send_until(broker, lambda: producer._alarm is not None)
 
-        assert producer.link.run(report_silence, PATIENCE, "testing") == (True, False)
+        assert producer.link.run(report_silence, TIMEOUT, "testing") == (True, False)
 
 
 def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_node):
@@ -131,4 +131,4 @@ def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_no
     with rabbit_node.alarm():
         send_until(broker, lambda: journal._is_blocked)
 
-        assert producer.link.run(keeps_channel, PATIENCE, "testing")
+        assert producer.link.run(keeps_channel, TIMEOUT, "testing")

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, off
 from dibs.errors import BrokerError
 from dibs.model.url import parse
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 _T = TypeVar("_T")
 
@@ -83,7 +83,7 @@ class Stream:
 
     def run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
         """Run on the I/O thread."""
-        return self.link.run(work, PATIENCE, "testing")
+        return self.link.run(work, TIMEOUT, "testing")
 
     def end(self) -> int:
         """Return where it ends."""
@@ -207,7 +207,7 @@ def test_a_stream_whose_writer_is_busy_is_not_taken_for_empty(stream):
         ]
         concurrent.futures.wait(answers, timeout=0.5)
 
-    assert [answer.result(PATIENCE) for answer in answers] == [2, 0, 0]
+    assert [answer.result(TIMEOUT) for answer in answers] == [2, 0, 0]
 
 
 @pytest.fixture

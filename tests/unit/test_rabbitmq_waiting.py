@@ -26,7 +26,7 @@ from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn
 from tests.conformance.asking import a_run
 from tests.rabbit_node import Node
-from tests.waiting import PATIENCE, job, receive, until
+from tests.waiting import TIMEOUT, job, receive, until
 from tests.worlds_rabbitmq import RabbitWorld
 from tests.worlds_sqlite import Process
 
@@ -66,7 +66,7 @@ def finish(world: RabbitWorld, count: int = 1, outcome: Done | Dead | None = Non
 
 def result(future: Future[Ending | None]) -> bytes | None:
     """Return what a job that is done returned."""
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.status == "done"
     return ending.result
@@ -152,10 +152,10 @@ def test_what_ends_while_the_connection_is_gone_is_found_when_it_is_back(world: 
     def cut() -> None:
         connection.abort()
         is_cut.set()
-        held.wait(PATIENCE)  # so that it does not come back before the jobs are over
+        held.wait(TIMEOUT)  # so that it does not come back before the jobs are over
 
     made._link.post(cut)
-    assert is_cut.wait(PATIENCE)
+    assert is_cut.wait(TIMEOUT)
     finish(world, 3)
     held.set()
 
@@ -263,7 +263,7 @@ def test_a_job_with_an_id_of_the_caller_that_is_over_and_forgotten_is_told_so(wo
     finish(world)
     until(lambda: broker.ledger.job("order-1") is None)
 
-    ending = broker.ledger.watch("order-1", is_ours=True).result(PATIENCE)
+    ending = broker.ledger.watch("order-1", is_ours=True).result(TIMEOUT)
 
     assert ending == Ending(status="forgotten")
 
@@ -282,7 +282,7 @@ b.send([message])
 future = b.ledger.watch(message.id, is_ours=True)
 consumer = b.consume(["a"], limit=2)
 consumer.settle([(each, Done(b"1", run=a_run())) for each in receive(consumer, 2)])
-say(future.result({PATIENCE}).result)
+say(future.result({TIMEOUT}).result)
 os._exit(0)
 """
     with Process(world.url, script) as process:
@@ -320,7 +320,7 @@ def test_who_asks_for_a_job_that_was_replayed_is_told_of_its_new_end(world: Rabb
     broker.send([message])
     finish(world, outcome=Dead("failed", "boom", run=a_run()))
     until(lambda: len(broker.dead("a", limit=1)) == 1)
-    dead = broker.ledger.watch(message.id, is_ours=True).result(PATIENCE)
+    dead = broker.ledger.watch(message.id, is_ours=True).result(TIMEOUT)
     assert dead is not None
     assert (dead.status, dead.error) == ("dead", "boom")
     broker.replay("a", Selection(ids=frozenset({message.id})))
@@ -378,7 +378,7 @@ def test_who_may_neither_make_a_queue_nor_read_the_stream_is_told_that_instead_o
         broker.send([message])
 
         with pytest.raises(LedgerUnavailable, match="does not let this user read the ledger"):
-            broker.ledger.watch(message.id, is_ours=True).result(PATIENCE)
+            broker.ledger.watch(message.id, is_ours=True).result(TIMEOUT)
 
         broker.close()
 
@@ -426,7 +426,7 @@ def test_many_unknown_jobs_of_others_are_asked_for_together(
 
     futures = [broker.ledger.watch(f"unknown-{number}", is_ours=False) for number in range(500)]
 
-    assert [future.result(PATIENCE) for future in futures] == [None] * 500
+    assert [future.result(TIMEOUT) for future in futures] == [None] * 500
     assert len(asked) < 100
 
 
@@ -443,9 +443,9 @@ def test_an_error_of_the_system_is_told_to_who_asks_and_not_to_who_asks_next(
     with monkeypatch.context() as patch:
         patch.setattr(owner, name, fail)
         with pytest.raises(OSError, match="Too many open files"):
-            made.watch("unknown", is_ours=False).result(PATIENCE)
+            made.watch("unknown", is_ours=False).result(TIMEOUT)
 
-    assert made.watch("unknown", is_ours=False).result(PATIENCE) is None
+    assert made.watch("unknown", is_ours=False).result(TIMEOUT) is None
 
 
 def test_an_error_of_the_system_is_told_to_those_who_have_no_answer_yet(
@@ -474,7 +474,7 @@ def test_who_still_waits_when_the_broker_is_closed_is_told_so(world: RabbitWorld
     broker.close()
 
     with pytest.raises(DibsError, match="closed"):
-        future.result(PATIENCE)
+        future.result(TIMEOUT)
 
 
 def test_nobody_answers_a_roll_call_where_there_is_no_worker(world: RabbitWorld) -> None:

@@ -15,7 +15,7 @@ from dibs.model.message import Message
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.relay import Relay, SlotThread
 from dibs.worker.frames import Start
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 SLOTS = 8
 
@@ -49,7 +49,7 @@ class FakeLine:
     def wait(self, timeout: float | None = None) -> bool:
         with self._news:
             self.waiting += timeout is None
-            has_come = self._news.wait_for(lambda: bool(self.starts) or self.is_stopped, timeout or PATIENCE)
+            has_come = self._news.wait_for(lambda: bool(self.starts) or self.is_stopped, timeout or TIMEOUT)
             self.waiting -= timeout is None
         return has_come
 
@@ -87,7 +87,7 @@ def crew() -> Iterator[Crew]:
     finally:
         made.line.stop()
         for thread in made.threads:
-            thread.join(PATIENCE)
+            thread.join(TIMEOUT)
         assert not any(thread.is_alive() for thread in made.threads)
 
 
@@ -112,7 +112,7 @@ def test_jobs_that_wait_for_each_other_run_all_at_once_behind_short_ones() -> No
             threads.work = bool
             threads.line.put(1000)
             until(lambda: threads.has_run(1000))
-            threads.work = lambda: all_at_once.wait(PATIENCE)
+            threads.work = lambda: all_at_once.wait(TIMEOUT)
 
             threads.line.put(SLOTS)  # unless they all run, none of them ends
 
@@ -125,7 +125,7 @@ def test_a_job_that_is_long_among_short_ones_holds_none_of_them_up() -> None:
     numbers = iter(range(10_000))
 
     with crew() as threads:
-        threads.work = lambda: next(numbers) % 1000 == 500 and is_over.wait(PATIENCE)
+        threads.work = lambda: next(numbers) % 1000 == 500 and is_over.wait(TIMEOUT)
         threads.line.put(5000)
 
         until(lambda: len(threads.ran_by) == 4995)

@@ -55,21 +55,21 @@ def test_outcomes_are_tried_to_record_until_the_grace_is_over_or_a_second_signal
     ending = Shutdown(signals, 25.0)
     signals.stops = 1
     ending.heed_signals()
-    assert 24.0 < ending.patience() <= 25.0
+    assert 24.0 < ending.timeout() <= 25.0
 
     signals.stops = 2
 
-    assert ending.patience() == 0.0
+    assert ending.timeout() == 0.0
 
 
 def test_the_last_outcomes_of_a_burst_have_the_grace_from_when_they_are_waited_for(signals: Signals) -> None:
     ending = Shutdown(signals, 25.0)
     ending.begin(grace=None)
 
-    assert 24.0 < ending.patience() <= 25.0
+    assert 24.0 < ending.timeout() <= 25.0
 
     signals.stops = 1  # which begins no second one
-    assert ending.patience() <= 25.0
+    assert ending.timeout() <= 25.0
 
 
 def test_a_second_signal_waits_for_nothing(signals: Signals) -> None:

@@ -81,12 +81,12 @@ def test_what_is_shown_says_who_runs_what_and_how_much_ended() -> None:
 def test_nothing_is_shown_twice_and_an_idle_worker_is_not_woken_for_it() -> None:
     snapshots, client, _, _ = make(0)
 
-    assert snapshots.patience(100.0) == 0.0
+    assert snapshots.timeout(100.0) == 0.0
     snapshots.look(100.0, is_ending=False)
     snapshots.look(200.0, is_ending=False)
 
     assert len(client.shown) == 1
-    assert snapshots.patience(200.0) is None
+    assert snapshots.timeout(200.0) is None
 
 
 def test_what_changes_is_shown_a_second_later_and_the_end_at_once() -> None:
@@ -96,7 +96,7 @@ def test_what_changes_is_shown_a_second_later_and_the_end_at_once() -> None:
     snapshots.is_stale = True
     snapshots.look(100.4, is_ending=False)
     assert len(client.shown) == 1
-    assert snapshots.patience(100.5) == 0.5
+    assert snapshots.timeout(100.5) == 0.5
     snapshots.hurry()
     snapshots.look(100.6, is_ending=True)
 
@@ -122,7 +122,7 @@ def test_a_worker_without_a_broker_shows_nothing() -> None:
     snapshots.look(100.0, is_ending=False)
 
     assert client.shown == []
-    assert snapshots.patience(100.0) is None
+    assert snapshots.timeout(100.0) is None
 
 
 def test_the_state_of_an_executor_is_told() -> None:

@@ -60,8 +60,8 @@ def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
     lines: tuple[FairLock, FairLock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one, other = lines
-    monkeypatch.setattr(fairlock, "_PATIENCE", 0.01)
-    other._patience = 0.01
+    monkeypatch.setattr(fairlock, "_TIMEOUT", 0.01)
+    other._timeout = 0.01
     before = set(threading.enumerate())
 
     with one.turn(soon()):
@@ -75,7 +75,7 @@ def test_a_stuck_line_is_passed_over_with_one_thread_however_often(
 
 def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[FairLock, FairLock]) -> None:
     one, other = lines
-    other._patience = 0.01
+    other._timeout = 0.01
     with one.turn(soon()), other.turn(soon()):
         place = other._waiting
     assert place is not None
@@ -85,7 +85,7 @@ def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[FairLock, FairL
     with one.turn(soon()):
         waiting = in_turn(other, done, "other")
         until(lambda: other._waiting is not place)
-        time.sleep(0.05)  # longer than the short patience
+        time.sleep(0.05)  # longer than the short timeout
         assert done == []
     waiting.join()
 
@@ -94,7 +94,7 @@ def test_a_line_that_moves_again_is_waited_in_again(lines: tuple[FairLock, FairL
 
 def test_a_place_that_is_reached_while_nobody_wants_it_is_given_up(lines: tuple[FairLock, FairLock]) -> None:
     one, other = lines
-    other._patience = 0.01
+    other._timeout = 0.01
 
     with one.turn(soon()), other.turn(soon()):
         pass

@@ -439,8 +439,8 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
 
 
 def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world, monkeypatch):
-    monkeypatch.setattr(forking, "_SOME_PATIENCE", 0.0)
-    monkeypatch.setattr(forking, "_LONG_PATIENCE", 3600.0)
+    monkeypatch.setattr(forking, "_SOME_TIMEOUT", 0.0)
+    monkeypatch.setattr(forking, "_LONG_TIMEOUT", 3600.0)
     broker = world.open()
     broker.send([job("a")])
     statements = []

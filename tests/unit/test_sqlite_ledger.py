@@ -23,7 +23,7 @@ from dibs.model.message import new_id, now_ms
 from dibs.outcome import Done, RetryIn, Run
 from tests.conformance.asking import a_run, listed, snapshot, status
 from tests.threadless import no_threads
-from tests.waiting import PATIENCE, job, receive, until
+from tests.waiting import TIMEOUT, job, receive, until
 from tests.worlds_sqlite import Process, SqliteWorld
 
 _WAIT = "say(repr(broker.ledger.watch(sys.stdin.readline().strip(), is_ours=False).result(20).result))"
@@ -274,7 +274,7 @@ def test_the_end_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkeyp
 
     consumer.settle([(held, Done(b"42", run=a_run()))])
 
-    ending = future.result(PATIENCE)
+    ending = future.result(TIMEOUT)
     assert ending is not None
     assert ending.result == b"42"
 
@@ -290,7 +290,7 @@ def test_who_finds_no_room_on_the_board_looks_by_itself(world: SqliteWorld, monk
 
     consumer.settle([(held, Done(b"42", run=a_run()))])
 
-    assert future.result(PATIENCE) is not None
+    assert future.result(TIMEOUT) is not None
 
 
 def test_a_place_on_the_board_is_free_again_when_its_process_died(world: SqliteWorld) -> None:
@@ -367,14 +367,14 @@ def test_who_waits_for_what_vanishes_is_told_that_it_is_forgotten(world: SqliteW
         consumer = broker.consume(["a"], limit=1)
         consumer.settle([(delivery, Done(b"1", run=a_run())) for delivery in receive(consumer, 1)])
 
-    assert future.result(PATIENCE) == Ending(status="forgotten")
+    assert future.result(TIMEOUT) == Ending(status="forgotten")
 
 
 def test_a_job_of_ones_own_that_is_not_there_was_forgotten(world: SqliteWorld) -> None:
     ledger = world.open().ledger
 
-    assert ledger.watch(new_id(), is_ours=True).result(PATIENCE) == Ending(status="forgotten")
-    assert ledger.watch(new_id(), is_ours=False).result(PATIENCE) is None
+    assert ledger.watch(new_id(), is_ours=True).result(TIMEOUT) == Ending(status="forgotten")
+    assert ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
 
 
 def test_who_waits_in_a_file_that_is_gone_is_told_so(world: SqliteWorld) -> None:
@@ -386,7 +386,7 @@ def test_who_waits_in_a_file_that_is_gone_is_told_so(world: SqliteWorld) -> None
     world.path.rename(world.path.with_name("away.db"))
 
     with pytest.raises(Exception, match="removed or replaced"):
-        future.result(PATIENCE)
+        future.result(TIMEOUT)
 
 
 # Workers, and steering
@@ -477,7 +477,7 @@ def test_a_cancelled_job_that_is_not_kept_leaves_nothing(world: SqliteWorld) -> 
 
     assert broker.cancel([message.id]) == {message.id: "cancelled"}
 
-    assert future.result(PATIENCE) == Ending(status="forgotten")
+    assert future.result(TIMEOUT) == Ending(status="forgotten")
     assert rows(world, "dibs_jobs") == 0
 
 
@@ -565,7 +565,7 @@ def test_brokers_that_were_waited_with_leave_nothing_behind_for_forks(
 
     for _ in range(3):
         broker = world.open()
-        assert broker.ledger.watch(new_id(), is_ours=False).result(PATIENCE) is None
+        assert broker.ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
         broker.close()
 
     assert hooks == []
@@ -629,7 +629,7 @@ def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(
     future = waits.watch(message.id, is_ours=True)
 
     with pytest.raises(BrokerUnavailable):
-        future.result(PATIENCE)
+        future.result(TIMEOUT)
     with pytest.raises(BlockingIOError):
         os.read(reading, 1)
     for descriptor in (reading, writing, number):

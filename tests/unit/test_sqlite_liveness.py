@@ -20,7 +20,7 @@ from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone
 from dibs.outcome import Done
-from tests.waiting import PATIENCE, job, receive, receive_nothing, until
+from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.worlds_sqlite import Process, SqliteWorld
 
 _HOLD = """
@@ -67,7 +67,7 @@ def test_a_killed_workers_jobs_go_to_another_one_at_once(world: SqliteWorld) -> 
 
         worker.kill()
 
-        assert told_within(consumer, PATIENCE)
+        assert told_within(consumer, TIMEOUT)
         again = receive(consumer, 2)
         assert [delivery.returns for delivery in again] == [1, 1]
         assert [delivery.message.attempt for delivery in again] == [1, 1]
@@ -103,7 +103,7 @@ def test_a_full_worker_takes_over_too_and_wakes_an_idle_one(world: SqliteWorld) 
 
         worker.kill()
 
-        assert select.select([full, idle], [], [], PATIENCE)[0]
+        assert select.select([full, idle], [], [], TIMEOUT)[0]
         full.receive(0)
         assert len(receive(idle, 2)) == 2
 

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from dibs import BrokerBusy, Dibs, JobExists, StoreUnusable, UsageError
 from dibs.brokers.sqlite import transactions
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 from tests.worlds_sqlite import Process
 
 WRITE = "INSERT INTO orders VALUES (1)"
@@ -174,7 +174,7 @@ def test_enqueue_waits_for_a_transaction_that_another_thread_will_end(app, task,
 
     with closing(sqlite3.connect(path, check_same_thread=False)) as shared, ThreadPoolExecutor() as pool:
         shared.execute(WRITE)
-        pool.submit(lambda: (checked.wait(PATIENCE), shared.commit()))
+        pool.submit(lambda: (checked.wait(TIMEOUT), shared.commit()))
         task.enqueue(1)
 
     assert checked.is_set()

@@ -23,7 +23,7 @@ on_sqlite = pytest.mark.parametrize("world", ["sqlite"], indirect=True)
 @pytest.fixture
 def app(world, monkeypatch):
     monkeypatch.setattr("dibs.job._CHECK_AFTER", 0.01)
-    monkeypatch.setattr(unserved, "PATIENCE", 60)
+    monkeypatch.setattr(unserved, "TIMEOUT", 60)
     with contextlib.closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as made:
         yield made
 
@@ -107,7 +107,7 @@ def test_a_silent_broker_does_not_hold_up_the_timeout(app, job, wait, monkeypatc
         is_released.wait()
         raise BrokerUnavailable("gone")
 
-    monkeypatch.setattr(unserved, "PATIENCE", 0.01)
+    monkeypatch.setattr(unserved, "TIMEOUT", 0.01)
     monkeypatch.setattr(app.broker, "queues", hang)
 
     with pytest.raises(ResultPending, match=r"waiting\.$"):

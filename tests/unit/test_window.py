@@ -103,8 +103,8 @@ def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() 
     assert not window.is_stale(2, 200.0)
     assert not window.is_stale(3, 100.0 + RECALL_AFTER / 2)
     assert window.is_stale(3, 100.0 + RECALL_AFTER)
-    assert window.patience(2, 100.0) is None
-    assert window.patience(3, 100.0) == pytest.approx(RECALL_AFTER)
+    assert window.timeout(2, 100.0) is None
+    assert window.timeout(3, 100.0) == pytest.approx(RECALL_AFTER)
 
 
 def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():

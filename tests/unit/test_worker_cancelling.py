@@ -8,7 +8,7 @@ from typing import cast
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn, Run
 from dibs.worker.frames import TimerStarted
-from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
 from dibs.worker.supervisor.child import Child, ExecutorExit
@@ -154,15 +154,15 @@ def test_an_executor_that_dies_with_a_job_that_was_to_be_cancelled_is_no_crash_o
 
 def test_an_executor_in_which_a_cancel_is_ignored_is_killed_for_it_and_no_sooner() -> None:
     child = FakeChild(2, "stubborn", "innocent")
-    child.cancelled[0] = TIMEOUT_PATIENCE
+    child.cancelled[0] = INTERRUPT_TIMEOUT
     watchdog = Watchdog()
 
-    assert not watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE - 0.01)
-    assert watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE)
+    assert not watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT - 0.01)
+    assert watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT)
 
     assert child.is_killed
     assert child.verdicts == {0: Cancelled(Run(0, 0))}
-    assert not watchdog.condemn(cast("Child", child), TIMEOUT_PATIENCE + 1)
+    assert not watchdog.condemn(cast("Child", child), INTERRUPT_TIMEOUT + 1)
 
 
 def test_one_that_is_overdue_and_cancelled_is_cancelled() -> None:
@@ -180,10 +180,10 @@ def test_while_a_cancel_is_open_the_worker_waits_for_its_end_and_else_for_nothin
     child = FakeChild(1, "one")
     cancelling, _, _ = make(child)
 
-    assert cancelling.patience(0.0) is None
+    assert cancelling.timeout(0.0) is None
     child.cancelled[0] = 5.0
-    assert cancelling.patience(0.0) == 5.0
+    assert cancelling.timeout(0.0) == 5.0
     child.wake_at = 1.0
-    assert cancelling.patience(0.5) == 0.5
+    assert cancelling.timeout(0.5) == 0.5
     child.verdicts = {}
-    assert cancelling.patience(0.5) is None
+    assert cancelling.timeout(0.5) is None

@@ -14,7 +14,7 @@ from tests.workers import is_alive
 
 #: Shortens the five seconds after which an executor reports a run that is still going on.
 IMPATIENT = "import dibs.worker.options, dibs.worker.executor.watch\n"
-IMPATIENT += "dibs.worker.options.TIMEOUT_PATIENCE = dibs.worker.executor.watch.TIMEOUT_PATIENCE = 0.3\n"
+IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.watch.INTERRUPT_TIMEOUT = 0.3\n"
 PROGRAMS = """
 PIPELINE = "sleep 100 & echo $! > pid.new; mv pid.new pid; wait"
 

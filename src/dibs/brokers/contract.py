@@ -435,11 +435,11 @@ class Consumer(Protocol):
         """
         ...
 
-    def close(self, patience: Callable[[], float] | None = None) -> None:
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Give back what is still held, at no cost to it, and let go. Safe to call twice.
 
         Args:
-            patience: is asked now and again for how many more seconds outcomes may be on their way; what is not
+            timeout: is asked now and again for how many more seconds outcomes may be on their way; what is not
                 recorded by then runs again. None: for as long as handing over may take.
         """
         ...

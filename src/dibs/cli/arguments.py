@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 #: The exit code when the user was asked and said no.
 DECLINED = 3
 #: Seconds that a command waits for the broker: somebody is looking on.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 #: The largest count, and the longest wait in seconds. Larger values mean the same, but overflow in system calls.
 _LARGEST_COUNT, LONGEST_WAIT = 10**15, 10**9
 
@@ -78,14 +78,14 @@ def add_yes(parser: argparse.ArgumentParser) -> None:
 
 
 @contextmanager
-def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueues: bool = False) -> Iterator[Dibs]:
+def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues: bool = False) -> Iterator[Dibs]:
     """Yield the named app, or an app without tasks, and close it afterwards.
 
     Stray spaces around the names in `options` are removed here, so read them inside the block.
 
     Args:
         options: the command's options.
-        patience: seconds to wait for the broker.
+        timeout: seconds to wait for the broker.
         enqueues: create a missing file. Other commands must not, or a typo would look like an empty broker.
 
     Raises:
@@ -99,7 +99,7 @@ def open_app(options: argparse.Namespace, *, patience: float = _PATIENCE, enqueu
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else Dibs()
     app._connection.shows_all_apps = not options.app  # noqa: SLF001 -- not part of the public interface
-    app.use(options.url, may_create=None if enqueues else False, patience=patience)
+    app.use(options.url, may_create=None if enqueues else False, patience=timeout)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
     if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself

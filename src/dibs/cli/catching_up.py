@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from dibs.ledger.ledger import Ledger
 
 #: Seconds before which no bar is drawn: most often there is next to nothing to take in.
-_PATIENCE = 0.4
+_TIMEOUT = 0.4
 _WIDTH = 30
 
 
@@ -24,7 +24,7 @@ def catching_up(ledger: Ledger) -> Iterator[Ledger]:
     screen, begun = Screen(sys.stderr), time.monotonic()
 
     def draw(read: int, total: int) -> None:
-        if total > 0 and time.monotonic() - begun > _PATIENCE:
+        if total > 0 and time.monotonic() - begun > _TIMEOUT:
             share = min(read / total, 1.0)
             full, empty = ("█", "░") if screen.has_drawing else ("#", ".")
             drawn = (full * round(share * _WIDTH)).ljust(_WIDTH, empty)

@@ -107,7 +107,7 @@ def run(options: argparse.Namespace) -> int:
             url=options.url,
             kill_broker=options.kill_broker,
             start_broker=options.start_broker,
-            patience=options.patience,
+            timeout=options.patience,
             is_json=options.json,
         )
     )

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 #: The exit code where a problem was found.
 _SICK = 9
 #: Seconds that the broker may take to answer.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 _DESCRIPTION = """\
 Check the broker, queues, workers and jobs. Each finding says what is wrong,
@@ -159,7 +159,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     broker = connect(
         options.url or app.url,
         namespace=app.namespace,
-        handover_timeout=_PATIENCE,
+        handover_timeout=_TIMEOUT,
         may_declare=False,
         may_create=False,
         own_queues=app.queue_names.union(options.names) if options.app else None,

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dibs.tools.move.tally import MoveCounts
 
 #: Seconds that handing a batch over may take.
-_PATIENCE = 30.0
+_TIMEOUT = 30.0
 #: Seconds between two pictures of the bar, and how wide it is.
 _EVERY, _WIDTH = 0.1, 24
 
@@ -161,7 +161,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
                     connect(
                         url,
                         namespace=namespace,
-                        handover_timeout=_PATIENCE,
+                        handover_timeout=_TIMEOUT,
                         may_create=may_create,
                         own_queues=own_queues,
                     )

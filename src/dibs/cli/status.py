@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 #: The exit code of `--check` where a queue has nobody.
 UNATTENDED = 9
 #: Seconds that a probe waits for each thing it asks: its caller has a deadline of its own.
-_PATIENCE = 1.0
+_TIMEOUT = 1.0
 
 _DESCRIPTION = """\
 Print "ok" or "not ok", the numbers of workers and jobs, and the queues that
@@ -60,7 +60,7 @@ def run(options: argparse.Namespace) -> int:
     """Print it, and tell by the exit code what is asked for."""
     for name in options.names:
         check_queue_name(name)
-    with open_app(options, patience=_PATIENCE) as app:
+    with open_app(options, timeout=_TIMEOUT) as app:
         status = _look(app, options.names)
         can_store = _can_store(app)  # last: an alarm blocks the connection that asks
     status["ok"] = status["ok"] and can_store

@@ -129,15 +129,15 @@ class LazyBroker:
             )
         return True
 
-    def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
+    def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Switch to another broker or change its settings. See `Dibs.use`."""
-        patience = check_seconds("patience", patience, 0, float("inf"), "0 seconds or more")
+        timeout = check_seconds("timeout", timeout, 0, float("inf"), "0 seconds or more")
         with self._lock:
             self.close()
             self._broker = self._used_address = None
             if url:
                 self._given_url, self._address = url, read(url)
-            self._handover_timeout = min(self._handover_timeout, patience)
+            self._handover_timeout = min(self._handover_timeout, timeout)
             if may_create is not None:
                 self._may_create = may_create
 

@@ -18,7 +18,7 @@ from dibs.errors import DibsError
 from dibs.text import notices
 
 #: Seconds that callers wait for an answer, counted from when the question was asked.
-PATIENCE = 1.0
+TIMEOUT = 1.0
 #: An answer is reused for this many seconds, or for ten times as long as it took: counting a backlog is slow.
 _REUSE = 1.0
 #: Seconds before the same warning is logged again.
@@ -64,7 +64,7 @@ class _Inquiry:
                     return ""
                 self._questions = {other: kept for other, kept in self._questions.items() if kept.expires > now}
                 self._questions[key] = question
-        question.is_answered.wait(min(deadline, question.asked + PATIENCE) - now)
+        question.is_answered.wait(min(deadline, question.asked + TIMEOUT) - now)
         return question.answer
 
     def log(self, text: str) -> None:
@@ -83,7 +83,7 @@ os.register_at_fork(after_in_child=_INQUIRIES.clear)
 def explain(broker: Broker, job_id: str, queue: str) -> str:
     """Say why no worker takes this job; "" if a worker will, or if that is unknown. An empty `queue` is looked up."""
     inquiry = _INQUIRIES.setdefault(broker, _Inquiry())
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     queue = queue or inquiry.ask(("job", job_id), lambda: _find_queue(broker, job_id), deadline)
     return queue and inquiry.ask(("queue", queue), lambda: _examine(broker, queue), deadline)
 

@@ -39,9 +39,9 @@ from dibs.text.spelling import full_task_name
 _FORM_BYTES = 256 * 1024
 _FORM_FIELDS = 2000
 #: Seconds that a page waits for the broker; then it says so, and goes on by itself.
-_PATIENCE = 8.0
+_TIMEOUT = 8.0
 #: Seconds that a scrape waits for the ledger, the limits and the schedules.
-_SCRAPE_PATIENCE = 3.0
+_SCRAPE_TIMEOUT = 3.0
 #: Threads that ask the broker: one is the poller's and a scrape takes three, which leaves some for pages.
 _THREADS = 6
 #: From so many addresses somebody may try to log in at a time.
@@ -113,11 +113,11 @@ class Site:
         more = {"token": self._cookies.visitor(request), "did": did}
         try:
             asked = self._in_thread(lambda: self._renderer.page(view, **more))
-            return HTMLResponse(await asyncio.wait_for(asked, _PATIENCE))
+            return HTMLResponse(await asyncio.wait_for(asked, _TIMEOUT))
         except BrokerError as error:
             why = str(error)
         except TimeoutError:
-            why = self._source.why_late(_PATIENCE)
+            why = self._source.why_late(_TIMEOUT)
         return HTMLResponse(self._renderer.page_without(view, why, **more), 503)
 
     def _stream(self, view: PageView) -> Response:
@@ -148,9 +148,9 @@ class Site:
         """Tell Prometheus how queues and workers are."""
         del request
         try:
-            board = await asyncio.wait_for(self._in_thread(self._source.board), _PATIENCE)
+            board = await asyncio.wait_for(self._in_thread(self._source.board), _TIMEOUT)
         except TimeoutError:
-            raise HTTPException(503, self._source.why_late(_PATIENCE)) from None
+            raise HTTPException(503, self._source.why_late(_TIMEOUT)) from None
         since, gate, schedules = await asyncio.gather(
             self._if_available(lambda: self._source.ready_since(board)),
             self._if_available(self._source.limits.get),
@@ -167,7 +167,7 @@ class Site:
     async def _if_available(self, call: Callable[[], Any]) -> Any:
         """Return None if a call fails or is slow, so that the other metrics are still served."""
         try:
-            return await asyncio.wait_for(self._in_thread(call), _SCRAPE_PATIENCE)
+            return await asyncio.wait_for(self._in_thread(call), _SCRAPE_TIMEOUT)
         except (TimeoutError, BrokerError):
             return None
 

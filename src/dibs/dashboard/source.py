@@ -42,7 +42,7 @@ _FRESH = 0.5
 #: of the time at the most, and pages show the count before, unless that is so old.
 _LONG, _SHARE, _STALE = 0.02, 20.0, 10.0
 #: Seconds that a call waits for another one that asks the same. One may take minutes, and there are few threads.
-_PATIENCE = 2.0
+_TIMEOUT = 2.0
 #: Depth is kept by the minute for so many of them.
 _MINUTES = 60
 #: Seconds for which the names of the recorded tasks are reused, if listing them took long.
@@ -269,8 +269,8 @@ class DataSource:
 
     @contextmanager
     def _alone(self, lock: threading.Lock) -> Iterator[None]:
-        if not lock.acquire(timeout=_PATIENCE):
-            raise BrokerBusy(self.why_late(_PATIENCE))
+        if not lock.acquire(timeout=_TIMEOUT):
+            raise BrokerBusy(self.why_late(_TIMEOUT))
         try:
             yield
         finally:

@@ -19,7 +19,7 @@ from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.backoff import Backoff
 
 #: Seconds from one look to the next, and at the most while the broker can't be asked.
-_PERIOD, _PATIENCE = 1.0, 5.0
+_PERIOD, _TIMEOUT = 1.0, 5.0
 #: Seconds after which a viewer that there is nothing to tell is told that.
 _HEARTBEAT = 15.0
 #: Seconds without an answer after which viewers are told so.
@@ -142,7 +142,7 @@ class Broadcaster:
 
     async def _poll(self) -> None:
         loop = asyncio.get_running_loop()
-        backoff, failures = Backoff(first=_PERIOD, limit=_PATIENCE, jitter=False), 0
+        backoff, failures = Backoff(first=_PERIOD, limit=_TIMEOUT, jitter=False), 0
         while True:
             began = loop.time()
             is_gone = False

@@ -33,7 +33,7 @@ _RESTART = Backoff(first=1, limit=30)
 _EXIT_TIMEOUT = 30.0
 #: Seconds that the host waits for the broker at the start, and for a detached supervisor's answer. It serves no
 #: request meanwhile, and gunicorn kills it after 30.
-_HOST_PATIENCE = 5.0
+_HOST_TIMEOUT = 5.0
 
 
 class Monitor:
@@ -64,7 +64,7 @@ class Monitor:
         if not self._is_replacement:
             self._imported.wait()
         with suppress(TimeoutError):
-            self._started.exception(_HOST_PATIENCE)
+            self._started.exception(_HOST_TIMEOUT)
         if (self._is_connecting or self._is_replacement) and self._end_start():
             cause = "the broker does not answer" if self._is_connecting else "its start is slow"
             log.warning("embedded worker is not ready and keeps trying in the background cause=%s", cause)
@@ -80,7 +80,7 @@ class Monitor:
             if self._socket is not None:
                 self._socket.send(request)
                 if request == DETACH:
-                    is_readable(self._socket, _HOST_PATIENCE)
+                    is_readable(self._socket, _HOST_TIMEOUT)
                     return
         self._thread.join(min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX))
         if self._thread.is_alive() and self._process is not None:

@@ -26,7 +26,7 @@ from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
-_SILENCE, _PATIENCE = 0.1, 10.0
+_SILENCE, _TIMEOUT = 0.1, 10.0
 #: Seconds between two checks whether the draining thread has finished.
 _POLL = 0.002
 
@@ -100,7 +100,7 @@ def _ready_after(outcome: Outcome) -> Sequence[Message]:
 def _next(broker: Broker, consumer: Consumer, queues: Sequence[str]) -> Delivery | None:
     """Return the next ready delivery; None when the queues are empty."""
     is_pushed = broker.capabilities.pushes_deliveries
-    deadline = time.monotonic() + _PATIENCE
+    deadline = time.monotonic() + _TIMEOUT
     is_empty = not is_pushed
     check = DrainCheck(broker, queues)
     while True:

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 #: The number of characters shown of a result that is too large to keep.
 _SHOWN = 200
 #: Seconds that a drained job waits for another job, which another process may be running.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 #: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
@@ -88,7 +88,7 @@ class Unwatched:
         """Raise unless that job ends soon, because this process runs no other job meanwhile."""
         from concurrent.futures import wait  # noqa: PLC0415 -- an executor may need none of it
 
-        wait([ending], _PATIENCE)
+        wait([ending], _TIMEOUT)
         if not ending.done():
             raise ResultPending(
                 f"Job {id} is not finished, and cannot run while app.drain() runs this job. Enqueue it at the end "

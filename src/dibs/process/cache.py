@@ -14,7 +14,7 @@ T = TypeVar("T")
 #: A value is reused for this multiple of the time that reading took, and for at most so many seconds.
 _FACTOR, _LONGEST = 20.0, 15.0
 #: Seconds that a call waits for another thread's read.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 
 class Cached(Generic[T]):
@@ -28,8 +28,8 @@ class Cached(Generic[T]):
 
     def get(self) -> T:
         """Return the value. Raises the read's error, or `BrokerBusy` if another thread's read takes too long."""
-        if not self._lock.acquire(timeout=_PATIENCE):
-            raise BrokerBusy(f"The broker has not answered for {_PATIENCE:.0f} seconds.")
+        if not self._lock.acquire(timeout=_TIMEOUT):
+            raise BrokerBusy(f"The broker has not answered for {_TIMEOUT:.0f} seconds.")
         try:
             began, last = time.monotonic(), self._last
             if not last or began >= last[0][1]:

@@ -22,7 +22,7 @@ from dibs.outcome import Released
 from dibs.testing.transactions import WatchedConnections
 
 #: Seconds that a wait for a result gives another thread to start the job.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 
 class Observer(Protocol):
@@ -153,7 +153,7 @@ class _Ledger(MemoryLedger):
         has_ended = threading.Event()
         ending.add_done_callback(lambda _: has_ended.set())
         with suppress(InvalidStateError):  # the caller has stopped waiting
-            while not has_ended.wait(_PATIENCE):
+            while not has_ended.wait(_TIMEOUT):
                 if entry.status in {"ready", "delayed"}:
                     bounded.set_exception(self._pending(entry))
             if not ending.cancelled():

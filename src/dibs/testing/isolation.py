@@ -56,9 +56,9 @@ class _SandboxConnection(LazyBroker):
         self._worker.flush()
         return self._worker.broker_of(self._app)
 
-    def use(self, url: str | None, *, may_create: bool | None, patience: float) -> None:
+    def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Configure the app for the time after the sandbox."""
-        self.outer.use(url, may_create=may_create, patience=patience)
+        self.outer.use(url, may_create=may_create, timeout=timeout)
 
     def close(self) -> None:
         self.outer.close()

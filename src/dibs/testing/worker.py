@@ -27,7 +27,7 @@ from dibs.testing.transactions import WatchedConnections
 #: Seconds after which other threads no longer wait for a turn. The running job may be waiting for one of them.
 _TURN = 1.0
 #: The longest wait for a job in another thread, and the time between two checks, in seconds.
-_PATIENCE, _POLL = 60.0, 0.005
+_TIMEOUT, _POLL = 60.0, 0.005
 #: Set in hooks and jobs.
 _IS_INSIDE = ContextVar("dibs-inside-sandbox-worker", default=False)
 
@@ -131,6 +131,6 @@ def _is_inside() -> bool:
 
 
 def _wait_while(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + _PATIENCE
+    deadline = time.monotonic() + _TIMEOUT
     while condition() and time.monotonic() < deadline:
         time.sleep(_POLL)

@@ -16,7 +16,7 @@ GRACE = 25.0
 
 
 #: Seconds that a run gets to end after it was asked to, as its time limit was reached.
-TIMEOUT_PATIENCE = 5.0
+INTERRUPT_TIMEOUT = 5.0
 #: Larger numbers are typing errors that would exhaust the machine.
 _MOST_SLOTS, _MOST_EXECUTORS = 1_000_000, 10_000
 

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from tests.dashboard.conftest import browser  # noqa: F401 -- a fixture
 from tests.django.conftest import Project
-from tests.waiting import PATIENCE
+from tests.waiting import TIMEOUT
 from tests.workers import ROOT
 
 SERVERS = {
@@ -49,7 +49,7 @@ def address(example, request):
 def log_in(browser, address):  # noqa: F811
     def log_in(name):
         page = browser.new_page(base_url=address)
-        page.set_default_timeout(PATIENCE * 1000)
+        page.set_default_timeout(TIMEOUT * 1000)
         page.goto("/dibs/queues")
         page.get_by_label("Username").fill(name)
         page.locator("[name=password]").fill("secret")

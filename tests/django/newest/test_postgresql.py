@@ -13,7 +13,7 @@ import pytest
 from shop import tasks
 
 from dibs import Dibs, JobFailed
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 PID = "SELECT pg_backend_pid()"
 
@@ -47,7 +47,7 @@ def run(server, project):
     project.configure(f"database.update({database}, NAME='postgres')\nDEBUG = True")
     with closing(Dibs(f"sqlite:///{project.directory}/dibs.db")) as app:
         app.queue("default")
-        yield lambda *calls: [job.result(PATIENCE) for job in app.enqueue_many(calls)]
+        yield lambda *calls: [job.result(TIMEOUT) for job in app.enqueue_many(calls)]
 
 
 def others(server):

@@ -7,7 +7,7 @@ import pytest
 from billing import reports, tasks
 from django.tasks.exceptions import TaskResultDoesNotExist
 
-from tests.waiting import PATIENCE, until
+from tests.waiting import TIMEOUT, until
 
 
 def wait(result):
@@ -38,7 +38,7 @@ def test_every_ending_has_a_result_and_one_signal(app, project):
     project.wait_for("finished overrun FAILED")
     worker.terminate()
 
-    assert (worker.wait(PATIENCE), crashed.attempts, len(crashed.errors)) == (0, 3, 3)
+    assert (worker.wait(TIMEOUT), crashed.attempts, len(crashed.errors)) == (0, 3, 3)
     assert re.findall(r"crashing in attempt (\d)", project.log) == ["1", "2", "3"]
     assert re.findall(r"finished (\w+) [A-Z]", project.log) == ["report", "meet", "meet", "hold", "crash", "overrun"]
 
@@ -74,7 +74,7 @@ def test_a_worker_runs_one_backend_and_any_queue_that_it_names(configure, projec
     suggested = shlex.split(re.search(r"python (.* dibs job .*)", log)[1])
 
     assert (wait(other).backend, tasks.decline.get_result(ours.id).status) == ("other", "READY")
-    assert project.start(*suggested).wait(PATIENCE) == 0
+    assert project.start(*suggested).wait(TIMEOUT) == 0
     assert "no money" in project.log
     with pytest.raises(TaskResultDoesNotExist):
         tasks.decline.get_result(other.id)

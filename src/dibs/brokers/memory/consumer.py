@@ -135,9 +135,9 @@ class MemoryConsumer:
         """Return nothing: no other process can take over."""
         return ()
 
-    def close(self, patience: Callable[[], float] | None = None) -> None:
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Give back what is still held, and let go."""
-        del patience  # nothing is ever on its way
+        del timeout  # nothing is ever on its way
         if self._is_closed:
             return
         self._is_closed = True

@@ -19,7 +19,7 @@ from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue,
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
-from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe, ask_each
+from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -357,8 +357,8 @@ class RabbitBroker:
             return self._open_producer
 
     def _new_topology(self) -> Topology:
-        patience, streams = min(PATIENCE, self._timeout / 2), self._streams if self._has_ledger else None
-        return Topology(self._names, self._types, may_declare=self._may_declare, patience=patience, streams=streams)
+        timeout, streams = min(TIMEOUT, self._timeout / 2), self._streams if self._has_ledger else None
+        return Topology(self._names, self._types, may_declare=self._may_declare, timeout=timeout, streams=streams)
 
     def _gate_context(self, control: ControlState) -> GateContext:
         from dibs.brokers.rabbitmq.gate.context import GateContext  # noqa: PLC0415

@@ -14,7 +14,7 @@ from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState
 from dibs.brokers.sqlite import caller_transaction, cancels, counts, diagnostics, rows
 from dibs.brokers.sqlite.consumer import SqliteConsumer
 from dibs.brokers.sqlite.dead import BATCH, DeadLetters
-from dibs.brokers.sqlite.deadlocks import PATIENCE, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, is_held, refuse_deadlock
 from dibs.brokers.sqlite.engine import SqliteEngine
 from dibs.brokers.sqlite.gate import merges
 from dibs.brokers.sqlite.gate.report import SqliteGate
@@ -58,7 +58,7 @@ _CAPABILITIES = Capabilities(
     body_bytes=_BODY_BYTES,
 )
 #: Seconds that a health check waits for other writers at most.
-_CHECK_PATIENCE = 3.0
+_CHECK_TIMEOUT = 3.0
 # Served by the primary key.
 _KNOWS = "SELECT 1 FROM dibs_queues WHERE name = ?"
 _PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
@@ -120,7 +120,7 @@ class SqliteBroker:
             self._send_aside(PendingWrite((), {self._prefix + name for name in names}, 0))
             return
         opened = self._open()
-        if opened.store.lending.acquire(timeout=PATIENCE):
+        if opened.store.lending.acquire(timeout=TIMEOUT):
             opened.store.lending.release()
         else:  # the thread that has the connection may be waiting for this one
             refuse_deadlock(opened.store.path)
@@ -302,7 +302,7 @@ class SqliteBroker:
         with opened.connection() as connection, store.read():
             if (room := store.space.measure(connection)) is not None:
                 store.space.admit(room.without_wal(), room.reserve // 8)  # so it also fails while only small jobs fit
-            store.limit_waiting(connection, _CHECK_PATIENCE)
+            store.limit_waiting(connection, _CHECK_TIMEOUT)
             try:
                 with store.write(connection):
                     write_version(connection)

@@ -37,7 +37,7 @@ from dibs.schedules.members import Member
 _LOOK_EVERY = 1.0
 #: Seconds that a claim or a settle waits for other writers. Its owner tries again and loses nothing; it must not keep
 #: him from his signals, his executors and his clock for long. More than one waits for a line that is stuck.
-_PATIENCE = 2.0
+_TIMEOUT = 2.0
 #: How many due jobs a claim makes ready, which takes 1 ms; the next claim goes on with it. A million that are due
 #: together, made ready at once, would hold up every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
@@ -115,7 +115,7 @@ class SqliteConsumer:
         except BrokerError:
             store.disconnect(self._connection)
             raise
-        store.limit_waiting(self._connection, _PATIENCE)
+        store.limit_waiting(self._connection, _TIMEOUT)
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
         """Declare the app's limits. See `Consumer.declare_limits`."""
@@ -280,9 +280,9 @@ class SqliteConsumer:
         """Descriptors that every executor holds open while it lives: the lock, and the FIFO that others watch."""
         return self._membership.keep_open()
 
-    def close(self, patience: Callable[[], float] | None = None) -> None:
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Give back what is held, and go. Safe to call twice."""
-        del patience  # what was settled is recorded
+        del timeout  # what was settled is recorded
         if not self.is_open:
             return
         self._check_owner()

@@ -22,7 +22,7 @@ from typing import Any
 from dibs.errors import BrokerBusy
 
 #: Seconds that a send waits before it looks for a deadlock. Looking walks the heap, and most waits are far shorter.
-PATIENCE = 0.25
+TIMEOUT = 0.25
 #: The only modules on the stack of a thread of dibs that is not running a task.
 _IDLE_MODULES = {"dibs", "threading", "queue", "contextlib"}
 _INTERRUPTED = (

@@ -17,7 +17,7 @@ from dibs.brokers.tables.history import Begun
 from dibs.errors import BrokerError
 
 #: Seconds that it waits for other writers: whoever closes the consumer waits for it.
-_PATIENCE = 0.5
+_TIMEOUT = 0.5
 #: Seconds between two looks, each of which takes one or two milliseconds.
 _PAUSE = 0.02
 #: So many jobs are counted with one look.
@@ -63,7 +63,7 @@ class Depths:
                 connection = self._store.connect(synchronous="NORMAL")
             try:
                 with self._store.read():
-                    self._store.limit_waiting(connection, _PATIENCE)
+                    self._store.limit_waiting(connection, _TIMEOUT)
                     depths = {each: self._sum(count_waiting(connection, each.queue)) for each in begun}
                     depths |= self._neglected(connection, begun)
                 if not self._is_closing.is_set():

@@ -18,14 +18,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from dibs.brokers.sqlite.deadlocks import PATIENCE, refuse_deadlock, refuse_reentry
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.permissions import open_file
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
-_PATIENCE = 1.0
+_TIMEOUT = 1.0
 #: The same while the lock is known to be stuck.
-_SHORT_PATIENCE = 0.01
+_SHORT_TIMEOUT = 0.01
 
 
 class FairLock:
@@ -36,7 +36,7 @@ class FairLock:
         self._door, self._line = (open_file(path) for path in self._files)
         #: Held by the thread whose turn it is, or that waits for it.
         self.mutex = threading.RLock()
-        self._patience = _PATIENCE
+        self._timeout = _TIMEOUT
         self._waiting: _Waiter | None = None
         #: The lock is held through these files, or through a waiter. If neither is set, it was bypassed.
         self._is_mine = False
@@ -93,7 +93,7 @@ class FairLock:
             self.forget()
 
     def _wait_for_mutex(self, deadline: float, database: Path | None) -> None:
-        if self.mutex.acquire(timeout=min(PATIENCE, max(0.0, deadline - time.monotonic()))):
+        if self.mutex.acquire(timeout=min(TIMEOUT, max(0.0, deadline - time.monotonic()))):
             return
         if database is not None:
             refuse_deadlock(database)
@@ -112,14 +112,14 @@ class FairLock:
             return False
         finally:
             fcntl.flock(self._door, fcntl.LOCK_UN)
-        self._patience = _PATIENCE
+        self._timeout = _TIMEOUT
         return True
 
     def _wait(self, deadline: float) -> _Waiter | None:
         """Return the waiter that got the lock, or None to bypass the lock."""
         waiter = self._waiting
         if waiter is not None and waiter.is_over:  # reached since it was left standing: the line is moving
-            waiter, self._patience = None, _PATIENCE
+            waiter, self._timeout = None, _TIMEOUT
         if waiter is None:
             try:
                 waiter = _Waiter(*self._files)
@@ -131,11 +131,11 @@ class FairLock:
                 waiter.close()
                 return None
             self._waiting = waiter
-        if waiter.wait(min(self._patience, max(0.0, deadline - time.monotonic()))):
+        if waiter.wait(min(self._timeout, max(0.0, deadline - time.monotonic()))):
             self._waiting = None
-            self._patience = _PATIENCE
+            self._timeout = _TIMEOUT
             return waiter
-        self._patience = _SHORT_PATIENCE
+        self._timeout = _SHORT_TIMEOUT
         return None
 
 

@@ -28,12 +28,12 @@ from dibs.brokers.sqlite.locks import writers
 _LOCKS = (("", 0x40000002, 510), ("-shm", 128, 1))
 
 #: Seconds that a fork waits for a thread that may itself wait for another process.
-_PATIENCE = 0.5
+_TIMEOUT = 0.5
 #: The same where a transaction has begun.
-_LONG_PATIENCE = 10.0
+_LONG_TIMEOUT = 10.0
 #: The same where this process has the write lock and none of those shows it: for a transaction of a single statement,
 #: or one of the program's own, which the forking thread may be in.
-_SOME_PATIENCE = 2.0
+_SOME_TIMEOUT = 2.0
 
 
 class _Owner(Protocol):
@@ -83,17 +83,17 @@ def _halt_all() -> None:
 
 
 def _halt(mutex: threading.RLock, owner: _Owner, database: _Database, begun: float) -> bool:
-    while not mutex.acquire(timeout=_PATIENCE):
-        if time.monotonic() - begun > _patience_with(owner, database):
+    while not mutex.acquire(timeout=_TIMEOUT):
+        if time.monotonic() - begun > _timeout_for(owner, database):
             return False
     return True
 
 
-def _patience_with(owner: _Owner, database: _Database) -> float:
+def _timeout_for(owner: _Owner, database: _Database) -> float:
     """Return how many seconds a fork waits for the thread that uses this database."""
     if owner.in_transaction:
-        return _LONG_PATIENCE
-    return _SOME_PATIENCE if os.getpid() in writers(database.path) else 0.0
+        return _LONG_TIMEOUT
+    return _SOME_TIMEOUT if os.getpid() in writers(database.path) else 0.0
 
 
 def _go_on() -> None:

@@ -30,7 +30,7 @@ from dibs.model.message import Message
 
 #: Seconds for which one who stores waits for each of those who stored a moment ago. They need a third of that to come
 #: back, one after the other; a commit takes twice as long.
-_PATIENCE = 0.0001
+_TIMEOUT = 0.0001
 #: Seconds after which one who waits looks by himself: an interrupt may have hit the one who was to wake him.
 _LOOK_EVERY = 0.1
 
@@ -128,7 +128,7 @@ class GroupCommit:
     def _wait(self, handover: PendingWrite) -> bool:
         """Wait for others to store this; True: it is this thread's turn to do so."""
         deadline = time.monotonic() + self._timeout
-        check_at = time.monotonic() + deadlocks.PATIENCE
+        check_at = time.monotonic() + deadlocks.TIMEOUT
         handover.bell = threading.Lock()
         handover.bell.acquire()
         try:
@@ -245,7 +245,7 @@ class GroupCommit:
             self._gathered.acquire(blocking=False)  # it may have been rung while nobody listened
             missing = self._crowd - 1 - len(self._waiting)
             if missing > 0:
-                self._gathered.acquire(timeout=missing * _PATIENCE)
+                self._gathered.acquire(timeout=missing * _TIMEOUT)
         batch = [mine]
         while self._waiting:
             handover = self._waiting.popleft()

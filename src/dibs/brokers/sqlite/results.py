@@ -142,8 +142,8 @@ class ResultWaiter:
                 if self._is_closed:
                     return
                 ids = list(self._futures)
-            patience = (_LOOK_OFTEN if self._slot is None else _LOOK_EVERY) if ids else None
-            is_woken = is_readable(reading, patience)
+            timeout = (_LOOK_OFTEN if self._slot is None else _LOOK_EVERY) if ids else None
+            is_woken = is_readable(reading, timeout)
             if is_woken:
                 with suppress(BlockingIOError):
                     os.read(reading, 65536)

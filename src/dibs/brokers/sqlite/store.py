@@ -133,7 +133,7 @@ class Store:
 
     @contextmanager
     def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
-        timeout = self._patience(connection)
+        timeout = self._timeout_of(connection)
         deadline = time.monotonic() + timeout
         try:  # one context manager for all of it: a hand-over of one job feels each
             self.fair_lock.enter(deadline, self.path if connection in self._hasty else None)
@@ -178,7 +178,7 @@ class Store:
             FAULTS: what is wrong with the values, as the driver says it.
             BrokerBusy, StoreUnusable: see `write`.
         """
-        timeout = self._patience(connection)
+        timeout = self._timeout_of(connection)
         if connection.in_transaction or self.space.is_due(size):
             return None
         try:
@@ -287,7 +287,7 @@ class Store:
 
     def _make_room(self, connection: sqlite3.Connection, size: int, *, is_enqueue: bool) -> Room | None:
         """Measure the space, and free what the ballast and the WAL can spare. Refuse new jobs that do not fit."""
-        self._patience(connection)
+        self._timeout_of(connection)
         room = self.space.measure(connection)
         if room is None or self._files.find_changed() is not None:
             return None
@@ -311,7 +311,7 @@ class Store:
         self.is_replaced = changed == str(self.path)
         raise replaced(self.path) if self.is_replaced else torn(self.path, changed)
 
-    def _patience(self, connection: sqlite3.Connection) -> float:
+    def _timeout_of(self, connection: sqlite3.Connection) -> float:
         """Return how many seconds a write on this connection waits for others."""
         try:
             return self._connections[connection]

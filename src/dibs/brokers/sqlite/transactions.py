@@ -8,7 +8,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.brokers.sqlite.deadlocks import PATIENCE, OwnConnection, file_of, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, OwnConnection, file_of, refuse_deadlock
 from dibs.brokers.sqlite.errors import Busy, is_busy
 
 
@@ -18,7 +18,7 @@ def begin(
     timeout: float,
     *,
     is_hasty: bool = False,
-    patience: float = PATIENCE,
+    deadlock_timeout: float = TIMEOUT,
 ) -> None:
     """Begin one, and wait for others until `deadline` (monotonic).
 
@@ -27,7 +27,7 @@ def begin(
         deadline: until when.
         timeout: in seconds.
         is_hasty: see above.
-        patience: seconds that a hasty connection waits before it looks for a deadlock.
+        deadlock_timeout: seconds that a hasty connection waits before it looks for a deadlock.
 
     Raises:
         Busy: another connection had the write lock until then.
@@ -36,7 +36,9 @@ def begin(
     if connection.in_transaction:  # an earlier rollback failed, with a broken disk for instance
         connection.execute("ROLLBACK")
     if is_hasty:
-        if _begin_at_once(connection) or _begin_within(connection, min(patience, deadline - time.monotonic()), 0):
+        if _begin_at_once(connection) or _begin_within(
+            connection, min(deadlock_timeout, deadline - time.monotonic()), 0
+        ):
             return
         refuse_deadlock(Path(file_of(connection)))
     left = deadline - time.monotonic()

@@ -26,7 +26,7 @@ WORKERS = {
 #: Seconds that a worker's running jobs get when it is told to stop: less than the longest job takes.
 _GRACE = 2.0
 #: Seconds that workers get to end in order: their grace, and some for a busy machine.
-_END_PATIENCE = 20.0
+_END_TIMEOUT = 20.0
 #: What a worker's log says once it works.
 _READY = "worker ready"
 #: What it says when the worker becomes the gate's owner on RabbitMQ.
@@ -201,7 +201,7 @@ class Processes:
             self._living.pop(post).kill()
         for post in self.workers:
             self.stop(post)
-        deadline = time.monotonic() + _END_PATIENCE
+        deadline = time.monotonic() + _END_TIMEOUT
         for post in self.workers:
             process = self._living.pop(post)
             self._told.discard(post)

@@ -48,13 +48,13 @@ _SAY_EVERY, _COUNT_EVERY = 5.0, 1.0
 #: Seconds between two drawings of the live line.
 _DRAW_EVERY = 0.2
 #: Seconds in which a server's count may lag behind what the workers have done.
-_COUNT_PATIENCE = 10.0
+_COUNT_TIMEOUT = 10.0
 #: How often the workers restart for late messages, and the least seconds that they then run: longer than any delay.
 _RESTARTS, _SHORTEST_RESTART = 2, 5.0
 #: Dead letters asked for at a time.
 _PAGE = 500
 #: Seconds that the workers get to come up.
-_START_PATIENCE = 60.0
+_START_TIMEOUT = 60.0
 #: Seconds in which another run, all of whose workers were just killed, has some again.
 _REVIVAL = 15.0
 #: Most jobs whose evidence is shown.
@@ -75,13 +75,13 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
     kill_broker: str | None = None
     start_broker: str | None = None
     #: Seconds without one more job accounted for, after which what is open is lost.
-    patience: float = 240.0
+    timeout: float = 240.0
     #: Print the report as JSON, and what happens meanwhile to standard error.
     is_json: bool = False
 
     def __post_init__(self) -> None:
-        if not 1 <= self.patience <= 86400:
-            raise BadOption(f"--patience {self.patience:g}: must be from 1 to 86400 seconds.")
+        if not 1 <= self.timeout <= 86400:
+            raise BadOption(f"--patience {self.timeout:g}: must be from 1 to 86400 seconds.")
         if (self.kill_broker is None) != (self.start_broker is None):
             raise BadOption("--kill-broker and --start-broker must be given together.")
         if self.kill_broker is not None and (self.url or "sqlite:").lower().startswith("sqlite:"):
@@ -217,12 +217,12 @@ class _Trial:
             task, args = gated_call_of(order)
             task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
         self._crew.start_workers()
-        deadline = time.monotonic() + _START_PATIENCE
+        deadline = time.monotonic() + _START_TIMEOUT
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
             self._look()
             if self._crew.surprises or time.monotonic() > deadline:
                 said = next((one.said for one in self._crew.surprises), "no output")
-                raise BrokerError(f"The workers ran no job within {_START_PATIENCE:.0f} s: {said}")
+                raise BrokerError(f"The workers ran no job within {_START_TIMEOUT:.0f} s: {said}")
         self._begin = time.monotonic()
         self._crew.start_producers(Brief(self._plan, self._run, self._begin))
 
@@ -257,14 +257,14 @@ class _Trial:
                 return
 
     def _drain(self) -> bool:
-        """Wait until every job is accounted for. Return False if there was no progress within the patience."""
+        """Wait until every job is accounted for. Return False if there was no progress within the timeout."""
         seen, deadline = -1, 0.0
         while not self._is_drained():
             self._look()
             if (came := self._account.progress + self._ticks.progress + len(self._dead)) != seen:
-                seen, deadline = came, time.monotonic() + self._options.patience
+                seen, deadline = came, time.monotonic() + self._options.timeout
             if time.monotonic() > deadline:
-                self._say(f"No progress for {self._options.patience:g} s.")
+                self._say(f"No progress for {self._options.timeout:g} s.")
                 self._ticks.collect()  # a busy worker may have prevented every count
                 return False
         return True
@@ -284,7 +284,7 @@ class _Trial:
 
     def _close(self, *, is_whole: bool) -> int:
         """Clean up and report, after all processes have ended."""
-        deadline = time.monotonic() + (_COUNT_PATIENCE if is_whole else 0.0)
+        deadline = time.monotonic() + (_COUNT_TIMEOUT if is_whole else 0.0)
         while self._left != 0 and time.monotonic() < deadline:  # a server's count may lag behind
             time.sleep(_LOOK_EVERY)
             self._count()

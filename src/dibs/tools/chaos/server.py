@@ -12,9 +12,9 @@ import msgspec
 from dibs.errors import BrokerError
 
 #: Seconds that the kill command gets before the start command follows though it has not ended, when all is over.
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 #: Seconds that the start command gets then to say that it failed. A server in the foreground never ends.
-_START_PATIENCE = 5.0
+_START_TIMEOUT = 5.0
 
 
 class Outage(msgspec.Struct, frozen=True):
@@ -81,15 +81,15 @@ class Server:
         """
         if not self.is_down or self._started is not None:
             return
-        self._wait(_PATIENCE)
+        self._wait(_TIMEOUT)
         self._start()
-        if (code := self._wait(_START_PATIENCE)) is not None:
+        if (code := self._wait(_START_TIMEOUT)) is not None:
             self._check(code)
 
-    def _wait(self, patience: float) -> int | None:
+    def _wait(self, timeout: float) -> int | None:
         """Return how the running command ended; None: it has not, or there is none."""
         try:
-            return None if self._running is None else self._running.wait(patience)
+            return None if self._running is None else self._running.wait(timeout)
         except subprocess.TimeoutExpired:
             return None
 

@@ -11,7 +11,7 @@ from dibs.tools.harness.event_log import environment
 from dibs.tools.harness.process import Process
 
 #: Seconds that workers get to end in order.
-_PATIENCE = 10.0
+_TIMEOUT = 10.0
 
 
 class Fleet:
@@ -57,7 +57,7 @@ class Fleet:
         """Tell all to stop (SIGTERM) and wait for their ends; tell whether they ended in order."""
         for worker in self._workers:
             worker.signal(signal.SIGTERM)
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         return all(worker.wait(deadline - time.monotonic()) in (0, -signal.SIGKILL) for worker in self._workers)
 
     def said(self) -> str:

@@ -42,7 +42,7 @@ _VICTIM_AGE, _IDLE_FOR = 0.4, 0.05
 #: Seconds between two looks at the log.
 _LOOK_EVERY = 0.01
 #: Seconds that each act may take, many times what it takes: after it the demo has failed.
-_PATIENCE = 20.0
+_TIMEOUT = 20.0
 
 
 class Stuck(Exception):
@@ -204,10 +204,10 @@ class _Play:
         return collect(self._sent, self._events, self._kill)
 
     def _wait(self, is_true: Callable[[History], bool], otherwise: str) -> None:
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while not is_true(now := self._now()):
             if time.monotonic() > deadline:
-                raise Stuck(f"{otherwise} within {_PATIENCE:.0f} s")
+                raise Stuck(f"{otherwise} within {_TIMEOUT:.0f} s")
             if not self._fleet.is_alive:
                 raise Stuck("a worker exited unexpectedly")
             self._show_progress(now)
@@ -216,7 +216,7 @@ class _Play:
     def _count(self, is_enough: Callable[[int], bool]) -> int:
         """Count the jobs by a handle of its own; a server's count may lag behind, so ask again for a while."""
         broker = connect(self._url, namespace=NAMESPACE)
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         try:
             while not is_enough(count := _count(broker)) and time.monotonic() < deadline:
                 time.sleep(0.1)

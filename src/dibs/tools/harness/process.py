@@ -54,10 +54,10 @@ class Process:
         self._process.kill()
         self._process.wait()
 
-    def wait(self, patience: float) -> int | None:
+    def wait(self, timeout: float) -> int | None:
         """Return how it ended; None: not within so many seconds."""
         try:
-            return self._process.wait(max(0.0, patience))
+            return self._process.wait(max(0.0, timeout))
         except subprocess.TimeoutExpired:
             return None
 

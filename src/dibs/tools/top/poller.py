@@ -21,7 +21,7 @@ from dibs.tools.top.snapshot import TopSnapshot, look
 from dibs.tools.top.view import Operation
 
 #: Seconds between two looks at the most, while the broker can't be asked.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 
 class Trouble(msgspec.Struct, frozen=True):
@@ -81,7 +81,7 @@ class Poller:
         self._requests.put(None)
 
     def _run(self) -> None:
-        backoff = Backoff(first=min(2 * self._interval, _PATIENCE), limit=_PATIENCE, jitter=False)
+        backoff = Backoff(first=min(2 * self._interval, _TIMEOUT), limit=_TIMEOUT, jitter=False)
         failures = 0
         try:
             while True:

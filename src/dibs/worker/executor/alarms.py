@@ -68,7 +68,7 @@ class Alarms:
     def _serve(self) -> None:
         while True:
             with self._lock:
-                left = self._patience()
+                left = self._timeout()
                 alarm = heapq.heappop(self._due)[2] if left == 0.0 else None
             if alarm is None:
                 with suppress(Empty):
@@ -76,6 +76,6 @@ class Alarms:
             elif (ring := alarm.ring) is not None:
                 ring()
 
-    def _patience(self) -> float | None:
+    def _timeout(self) -> float | None:
         """Return the seconds until the first alarm is due; None: there is none."""
         return max(0.0, self._due[0][0] - time.monotonic()) if self._due else None

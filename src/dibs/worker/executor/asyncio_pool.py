@@ -18,7 +18,7 @@ from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_t
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
 from dibs.worker.executor.watch import ExecutorWatch, Interrupter
 from dibs.worker.frames import Overdue, Start
-from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.options import INTERRUPT_TIMEOUT
 
 _T = TypeVar("_T")
 
@@ -235,4 +235,4 @@ class _CoroutineWatch(ExecutorWatch):
         self.is_overdue = True
         if self._task is not None:
             self._task.cancel()
-        self._timer = self._loop.call_later(TIMEOUT_PATIENCE, lambda: self._line.send(Overdue(self._number)))
+        self._timer = self._loop.call_later(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))

@@ -21,7 +21,7 @@ from dibs.worker.frames import Start
 #: Seconds below which a job is short: what eight threads could do meanwhile is less than what changing over costs.
 _SHORT = 0.0002
 #: Seconds that all wait for a job that turns out to be long.
-_PATIENCE = 0.001
+_TIMEOUT = 0.001
 #: What a thread that tries anew is trusted with, and what it has earned at the most. A short job earns one, any other
 #: one costs as much as a try: another program may have had the processor.
 _TRY, _MOST = 16, 64
@@ -52,9 +52,9 @@ class Relay:
     def wait_for_baton(self) -> None:
         """Return with the baton."""
         with self._watching:
-            while not self.baton.acquire(timeout=-1 if self.is_idle else _PATIENCE):
+            while not self.baton.acquire(timeout=-1 if self.is_idle else _TIMEOUT):
                 keeper, now = self.keeper, time.monotonic()
-                if keeper is not None and now - keeper.begun >= _PATIENCE and keeper.let_go():
+                if keeper is not None and now - keeper.begun >= _TIMEOUT and keeper.let_go():
                     self._give_up(now)
                     return
 

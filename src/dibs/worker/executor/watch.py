@@ -23,7 +23,7 @@ from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
 from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
-from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.options import INTERRUPT_TIMEOUT
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -224,7 +224,7 @@ class FunctionWatch(ExecutorWatch):
         """Ask the run to end, on the alarms' thread; then tell of it, should it go on."""
         self.interrupt(JobTimeout)
         # Not cancelled: the supervisor knows which runs have ended.
-        self._interrupter.alarms.set(TIMEOUT_PATIENCE, lambda: self._line.send(Overdue(self._number)))
+        self._interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
 
 
 class Interrupter(Protocol):

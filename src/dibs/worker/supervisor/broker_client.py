@@ -34,7 +34,7 @@ log = logging.getLogger("dibs.worker")
 #: Seconds between two warnings about progress or status that could not be stored.
 _COMPLAINT_INTERVAL = 60.0
 #: Seconds between checks of the remaining grace period.
-_PATIENCE_INTERVAL = 0.25
+_TIMEOUT_INTERVAL = 0.25
 
 
 class BrokerClient:
@@ -234,17 +234,17 @@ class BrokerClient:
         # What was handed out while the broker counted is ready nowhere, but there to be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
 
-    def close(self, patience: Callable[[], float]) -> None:
-        """Store the remaining outcomes, retrying while `patience` returns seconds, and close the consumer."""
+    def close(self, timeout: Callable[[], float]) -> None:
+        """Store the remaining outcomes, retrying while `timeout` returns seconds, and close the consumer."""
         if self._consumer is None:
             return
         self.scheduling.stop()
         self.pause.reset()
         self.record()
-        while self._outcomes and self.failure is None and (left := patience()) > 0:
-            time.sleep(min(left, self.pause.left or 0.0, _PATIENCE_INTERVAL))
+        while self._outcomes and self.failure is None and (left := timeout()) > 0:
+            time.sleep(min(left, self.pause.left or 0.0, _TIMEOUT_INTERVAL))
             self.record()
-        self._consumer.close(patience)
+        self._consumer.close(timeout)
 
     def disconnect(self) -> None:
         """Close the broker."""

@@ -8,7 +8,7 @@ import time
 
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, RetryIn
-from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.slots import Slots
@@ -53,7 +53,7 @@ class Canceller:
                 else:
                     self._client.release([delivery])
         if begun := [number for number in numbers if number in child.running]:
-            child.cancel(begun, time.monotonic() + TIMEOUT_PATIENCE)
+            child.cancel(begun, time.monotonic() + INTERRUPT_TIMEOUT)
 
     def wake(self, now: float) -> None:
         """Have the executors read what is to end there."""
@@ -61,8 +61,8 @@ class Canceller:
             if child.cancelled:
                 child.wake(now)
 
-    def patience(self, now: float) -> float | None:
-        """Return in how many seconds an executor is to be woken, or loses its patience; None: nothing is foreseen."""
+    def timeout(self, now: float) -> float | None:
+        """Return in how many seconds an executor is to be woken, or loses its timeout; None: nothing is foreseen."""
         waits = [
             min(child.wake_at, *child.cancelled.values()) - now
             for child in self._slots.children

@@ -33,7 +33,7 @@ STUCK_AFTER = 15.0
 #: Seconds for which what the broker counted is shown again.
 _FRESH = 5.0
 #: Seconds that counting may wait for the broker.
-_PATIENCE = 3.0
+_TIMEOUT = 3.0
 
 
 class Health:
@@ -60,7 +60,7 @@ class Health:
         self._turned = time.monotonic()
 
     @property
-    def patience(self) -> float:
+    def timeout(self) -> float:
         """How long the loop may wait for news, so that one that waits isn't taken for one that is stuck."""
         return STUCK_AFTER / 3
 
@@ -126,7 +126,7 @@ class StorageCheck:
 
     def passes(self) -> bool:
         """Return False if the broker refuses, or if another thread's check hangs."""
-        if not self._lock.acquire(timeout=_PATIENCE):
+        if not self._lock.acquire(timeout=_TIMEOUT):
             return False
         try:
             if time.monotonic() - self._asked >= _FRESH:
@@ -165,7 +165,7 @@ class QueueCounts:
 
     def ask(self) -> list[QueueInfo]:
         """Return them, some seconds old at the most; none while the broker refuses or lets others wait for it."""
-        if self._lock.acquire(timeout=_PATIENCE):
+        if self._lock.acquire(timeout=_TIMEOUT):
             try:
                 if time.monotonic() - self._asked >= _FRESH:
                     self._infos = self._count()
@@ -197,7 +197,7 @@ class QueueCounts:
                 self._broker = connect(
                     ready.url,
                     namespace=ready.namespace,
-                    handover_timeout=_PATIENCE,
+                    handover_timeout=_TIMEOUT,
                     may_declare=False,
                     may_create=False,
                 )

@@ -62,6 +62,6 @@ class NoteCollector:
         if told:
             self._client.note(told)
 
-    def patience(self, now: float) -> float | None:
+    def timeout(self, now: float) -> float | None:
         """Return the seconds until notes are due, or None if there are none."""
         return max(0.0, self._due - now) if self._news else None

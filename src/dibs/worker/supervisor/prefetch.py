@@ -67,6 +67,6 @@ class PrefetchWindow:
         """Tell whether an executor that has so many jobs holds some ahead of one that takes long after all."""
         return held > self._slots and now >= self.progress + RECALL_AFTER
 
-    def patience(self, held: int, now: float) -> float | None:
+    def timeout(self, held: int, now: float) -> float | None:
         """Return in how many seconds that may become true; None: it can't."""
         return max(0.0, self.progress + RECALL_AFTER - now) if held > self._slots else None

@@ -83,7 +83,7 @@ class _Server(socketserver.ThreadingTCPServer):
         with selectors.DefaultSelector() as selector:
             selector.register(self.socket, selectors.EVENT_READ)
             selector.register(self._end_reader, selectors.EVENT_READ)
-            while not any(key.fileobj is self._end_reader for key, _ in selector.select(self._patience)):
+            while not any(key.fileobj is self._end_reader for key, _ in selector.select(self._timeout)):
                 self.handle_request()
                 self._end_long_ones()
         self.server_close()
@@ -94,7 +94,7 @@ class _Server(socketserver.ThreadingTCPServer):
         self._end_writer.close()
 
     @property
-    def _patience(self) -> float | None:
+    def _timeout(self) -> float | None:
         return _LOOK if self._open else None
 
     def process_request(self, request: socket.socket | tuple[bytes, socket.socket], client_address: object) -> None:

@@ -11,7 +11,7 @@ from dibs.worker.supervisor.signals import Signals
 log = logging.getLogger("dibs.worker")
 
 #: Seconds that executors get for their stop hooks.
-STOP_PATIENCE = 5.0
+STOP_TIMEOUT = 5.0
 
 
 class Shutdown:
@@ -50,7 +50,7 @@ class Shutdown:
         """The remaining seconds of the grace period; None if it has no limit."""
         return None if self._deadline is None else self._deadline - time.monotonic()
 
-    def patience(self) -> float:
+    def timeout(self) -> float:
         """Return the remaining seconds for storing outcomes; 0 after a second signal.
 
         Without a signal, the grace period starts at the first call.
@@ -75,7 +75,7 @@ def end_executors(children: list[Child]) -> None:
             child.stop()
         else:
             child.kill()  # it is still importing, and nobody waits for that
-    deadline = time.monotonic() + STOP_PATIENCE
+    deadline = time.monotonic() + STOP_TIMEOUT
     while children:
         children = [child for child in children if child.reap() is None]
         if children and time.monotonic() > deadline:

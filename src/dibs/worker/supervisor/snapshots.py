@@ -48,7 +48,7 @@ class SnapshotPublisher:
         """Make the next snapshot due at once."""
         self.is_stale, self._due = True, -math.inf
 
-    def patience(self, now: float) -> float | None:
+    def timeout(self, now: float) -> float | None:
         """Return the seconds until a snapshot is due, or None if nothing has changed."""
         if not self.is_stale or not self._client.is_connected:
             return None
@@ -58,7 +58,7 @@ class SnapshotPublisher:
 
     def look(self, now: float, *, is_ending: bool) -> None:
         """Publish a snapshot if one is due."""
-        if self.patience(now) == 0.0:
+        if self.timeout(now) == 0.0:
             self.is_stale, self._shown, self._due = False, now, None
             self.last = self._snapshot(is_ending=is_ending)
             self._client.show(self.last)

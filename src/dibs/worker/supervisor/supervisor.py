@@ -44,7 +44,7 @@ from dibs.worker.supervisor.group_kill import allow_descriptors
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
 from dibs.worker.supervisor.report import ids
-from dibs.worker.supervisor.shutdown import STOP_PATIENCE, Shutdown, end_executors
+from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("dibs.worker")
 
 #: Seconds between an executor's last word and its death, before it is helped.
-_SILENT_PATIENCE = 2.0
+_SILENT_TIMEOUT = 2.0
 #: Seconds of silence after which a burst worker asks whether anything is still on its way.
 _BURST_SILENCE = 0.2
 #: Seconds that a turn waits at the most. A selector knows no more than 24 days, a job's time limit does.
@@ -152,7 +152,7 @@ class Supervisor:
 
     def _turn(self) -> None:
         has_signal = False
-        news = self._selector.select(self._patience())
+        news = self._selector.select(self._timeout())
         if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
             self._hand_out()  # an idle worker was woken for one: all else can wait for so long
         for key, events in news:
@@ -174,17 +174,17 @@ class Supervisor:
         if self._client.failure is not None:
             self._fail(self._client.failure)
 
-    def _patience(self) -> float | None:
+    def _timeout(self) -> float | None:
         """Return how long this turn may wait for news."""
         now = time.monotonic()
         children = self._slots.children
         waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
-        waits += [self._watchdog.patience(children, now), self._canceller.patience(now)]
-        waits += [self._collector.patience(now), self._snapshots.patience(now)]
+        waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now)]
+        waits += [self._collector.timeout(now), self._snapshots.timeout(now)]
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
-            waits.append(self._health.patience)
+            waits.append(self._health.timeout)
         if self._activity is not None:
             waits.append(self._activity.timeout(now))
         if self._leaving:
@@ -193,7 +193,7 @@ class Supervisor:
             waits.append(_BURST_SILENCE)
         if self._has_changed is not None:
             waits.append(0.5)
-        waits += [child.window.patience(len(child.running), now) for child in children]
+        waits += [child.window.timeout(len(child.running), now) for child in children]
         known = [wait for wait in waits if wait is not None]
         return max(0.0, min(_LONGEST_WAIT, *known)) if known else None
 
@@ -206,7 +206,7 @@ class Supervisor:
             if child.is_silent:
                 # It ends, and SIGCHLD follows; or its task closed descriptors that were not its own.
                 self._selector.unregister(child)
-                self._leaving[child] = time.monotonic() + _SILENT_PATIENCE
+                self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
     def _read(self, child: Child) -> None:
         try:
@@ -350,7 +350,7 @@ class Supervisor:
         for child in self._slots.children:
             if child.is_retired and not child.running and not child.is_stopped:
                 child.stop()
-                self._leaving.setdefault(child, time.monotonic() + STOP_PATIENCE)
+                self._leaving.setdefault(child, time.monotonic() + STOP_TIMEOUT)
 
     def _resize(self) -> None:
         """Have as many executors as signals asked for."""
@@ -463,7 +463,7 @@ class Supervisor:
         for child, deadline in self._leaving.items():
             if now >= deadline:
                 child.kill()
-                self._leaving[child] = now + STOP_PATIENCE
+                self._leaving[child] = now + STOP_TIMEOUT
         was_ending = self._shutdown.is_begun
         self._look_for_the_end(now)
         if self._shutdown.is_begun and not was_ending:
@@ -513,7 +513,7 @@ class Supervisor:
             log.warning("requeued unfinished jobs=%s", ids(held))
         self._client.release(held)
         try:
-            self._client.close(self._shutdown.patience)
+            self._client.close(self._shutdown.timeout)
         finally:
             end_executors([child for child in self._slots.children if child not in busy])
             self._client.disconnect()

@@ -7,7 +7,7 @@ import time
 
 from dibs.outcome import Cancelled
 from dibs.worker.frames import TimerStarted
-from dibs.worker.options import TIMEOUT_PATIENCE
+from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.child import Child
 from dibs.worker.supervisor.crashes import judge_overtime
 
@@ -21,7 +21,7 @@ class Watchdog:
     """Checks the deadlines of each executor."""
 
     @staticmethod
-    def patience(children: list[Child], now: float) -> float | None:
+    def timeout(children: list[Child], now: float) -> float | None:
         """Return the seconds until the next check, or None if none is planned."""
         waits = [
             deadline - now
@@ -35,7 +35,7 @@ class Watchdog:
     @staticmethod
     def begin(child: Child, began: TimerStarted) -> None:
         """Note that a run with a time limit has begun."""
-        child.start_timer(began, time.monotonic() + began.timeout + TIMEOUT_PATIENCE + _SILENCE)
+        child.start_timer(began, time.monotonic() + began.timeout + INTERRUPT_TIMEOUT + _SILENCE)
 
     @staticmethod
     def condemn(child: Child, now: float) -> bool:

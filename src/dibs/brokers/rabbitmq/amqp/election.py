@@ -74,9 +74,9 @@ class Candidate(Link):
             text = "This worker cannot coordinate with the others, and will try again. role=%s error=%s"
             _log.warning(text, self._role, errors.text_of(error), exc_info=None if is_expected else error)
 
-    def _begin_close(self, patience: float) -> None:
+    def _begin_close(self, timeout: float) -> None:
         if self._connection is None:
-            super()._begin_close(patience)
+            super()._begin_close(timeout)
         else:  # pika's `close` would cancel the consumers first
             self._is_closing = True
             self._connection.abort()

@@ -266,13 +266,13 @@ class Link:
         self._news.set()
         self._news = asyncio.Event()
 
-    def _begin_close(self, patience: float) -> None:
+    def _begin_close(self, timeout: float) -> None:
         if self._is_closing:
             return
         self._is_closing = True
         if self._connection is not None and self._connection.is_open:
             self._connection.close()
-            self._loop.call_later(patience, self._connection.abort)  # the answer may never come
+            self._loop.call_later(timeout, self._connection.abort)  # the answer may never come
         elif self._task is not None:
             self._task.cancel()
 

@@ -21,7 +21,7 @@ from dibs.errors import BrokerError, BrokerUnavailable
 _T = TypeVar("_T")
 
 #: Seconds that a queue may take to answer, beyond the time that the server itself takes.
-PATIENCE = 2.0
+TIMEOUT = 2.0
 #: Seconds before a silent queue is asked again. Each unanswered request occupies a channel.
 _REST = 30.0
 #: The most queues that are asked at the same time.
@@ -31,8 +31,8 @@ _AT_ONCE = 16
 class Probe:
     """Asks queues and remembers the silent ones. Used on one I/O thread."""
 
-    def __init__(self, patience: float = PATIENCE) -> None:
-        self._patience = patience
+    def __init__(self, timeout: float = TIMEOUT) -> None:
+        self._timeout = timeout
         #: The unanswered request of each silent queue, and the time from which the queue may be asked again.
         self._silent: dict[str, tuple[asyncio.Task[Any], float]] = {}
 
@@ -45,7 +45,7 @@ class Probe:
         """
         pending = await self._send(connection, name, passive=True)
         try:
-            declared = await self._wait(connection, name, pending, self._patience)
+            declared = await self._wait(connection, name, pending, self._timeout)
         except exceptions.ChannelClosedByBroker as error:
             if error.reply_code == errors.NOT_FOUND:
                 return None
@@ -55,7 +55,7 @@ class Probe:
     async def declare(self, connection: Connection, name: str, arguments: dict[str, Any]) -> None:
         """Declare a durable queue. Raises as `depth` does."""
         pending = await self._send(connection, name, durable=True, arguments=arguments)
-        await asyncio.wait([pending], timeout=self._patience / 4)
+        await asyncio.wait([pending], timeout=self._timeout / 4)
         if not pending.done():
             # Creating a queue can be slow on a healthy server. Counting its messages is not.
             try:
@@ -63,7 +63,7 @@ class Probe:
             except BrokerUnavailable:
                 if not pending.done():
                     raise
-        await self._wait(connection, name, pending, 5 * self._patience)
+        await self._wait(connection, name, pending, 5 * self._timeout)
 
     async def _send(self, connection: Connection, name: str, **options: Any) -> asyncio.Task[Any]:
         if name in self._silent:
@@ -75,11 +75,11 @@ class Probe:
         pending.add_done_callback(lambda done: done.cancelled() or done.exception())  # asyncio logs unread errors
         return pending
 
-    async def _wait(self, connection: Connection, name: str, pending: asyncio.Task[Any], patience: float) -> Any:
-        await asyncio.wait([pending], timeout=patience * 3 / 4)
+    async def _wait(self, connection: Connection, name: str, pending: asyncio.Task[Any], timeout: float) -> Any:
+        await asyncio.wait([pending], timeout=timeout * 3 / 4)
         if not pending.done():
             await (await Channel.open(connection)).close()  # as many round trips as the request takes
-            await asyncio.wait([pending], timeout=patience / 4)  # after a stall of the server, a queue answers last
+            await asyncio.wait([pending], timeout=timeout / 4)  # after a stall of the server, a queue answers last
         if not pending.done():
             self._silent[name] = pending, time.monotonic() + _REST
             raise _silence(name)

@@ -17,16 +17,16 @@ _T = TypeVar("_T")
 
 #: Seconds for which one message may be the oldest unanswered one. It grows with each silence in a row, because a
 #: replacement can duplicate messages, and a large message on a slow network must still get through.
-_PATIENCE = Backoff(first=10.0, limit=160.0, jitter=False)
+_TIMEOUT = Backoff(first=10.0, limit=160.0, jitter=False)
 
 
 class ConfirmWatchdog(Generic[_T]):
     """Watches one channel and its successors. It has a timer only while answers are missing."""
 
-    def __init__(self, on_silent: Callable[[Publisher[_T]], None], patience: Backoff = _PATIENCE) -> None:
+    def __init__(self, on_silent: Callable[[Publisher[_T]], None], timeout: Backoff = _TIMEOUT) -> None:
         """`on_silent` is called repeatedly, until the answer arrives or the channel is closed or replaced."""
         self._on_silent = on_silent
-        self._patience = patience
+        self._timeout = timeout
         self._watched: Publisher[_T] | None = None
         self._silences = 0
 
@@ -34,7 +34,7 @@ class ConfirmWatchdog(Generic[_T]):
         """Start the timer unless it is running. Call this after each publish."""
         if publisher is not self._watched and (oldest := publisher.oldest_unanswered) is not None:
             self._watched = publisher
-            delay = self._patience.delay_after(self._silences + 1)
+            delay = self._timeout.delay_after(self._silences + 1)
             asyncio.get_running_loop().call_later(delay, self._check, publisher, oldest)
 
     def _check(self, publisher: Publisher[_T], oldest: int) -> None:

@@ -95,18 +95,18 @@ class GatedConsumer(RabbitConsumer):
             mailbox.wake()  # one of the backlogs may have ended
         return gated + plain
 
-    def close(self, patience: Callable[[], float] | None = None) -> None:
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Also leave the gate. See `Consumer.close`."""
         participant = None if self.is_closed or os.getpid() != self._pid else self._participant
         if participant is None or not participant.link.is_alive:
-            super().close(patience)
+            super().close(timeout)
             return
         participant.take(0)
         leaving = participant.link.begin(participant.leave) if participant.reporter.is_connected else None
         try:
-            super().close(patience)
+            super().close(timeout)
             if leaving is not None:
-                self._finish(participant.link, leaving, patience)
+                self._finish(participant.link, leaving, timeout)
         finally:
             participant.close()
 

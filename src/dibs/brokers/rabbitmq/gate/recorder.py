@@ -15,7 +15,7 @@ from dibs.brokers.rabbitmq.queues.producer import Producer
 
 _RECORD_ENTRIES = 500
 #: Seconds after which the owner goes on without the confirm. The journal keeps trying.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 
 class Recorder:
@@ -31,7 +31,7 @@ class Recorder:
         starts = range(0, len(records), _RECORD_ENTRIES)
         confirms = [self._send(records[start : start + _RECORD_ENTRIES]) for start in starts]
         if confirms and all(confirm.done() for confirm in self._overdue):
-            _, self._overdue = await asyncio.wait(confirms, timeout=_PATIENCE)
+            _, self._overdue = await asyncio.wait(confirms, timeout=_TIMEOUT)
 
     def _send(self, records: Sequence[tuple[Entry, object]]) -> asyncio.Future[None]:
         producer = self._producer()

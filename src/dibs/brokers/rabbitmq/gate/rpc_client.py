@@ -21,7 +21,7 @@ from dibs.model.message import new_id
 from dibs.model.url import Address
 
 #: RabbitMQ counts no consumers if a quorum queue does not answer it within this many seconds.
-_SERVER_PATIENCE = 0.25
+_SERVER_TIMEOUT = 0.25
 #: How many such slow counts of 0 are believed. On a slow network, every count takes that long.
 _SLOW_COUNTS = 5
 
@@ -85,7 +85,7 @@ class RpcClient:
                 return
             if not depth[1]:
                 slow_counts += 1
-                if time.monotonic() - began < _SERVER_PATIENCE or slow_counts == _SLOW_COUNTS:
+                if time.monotonic() - began < _SERVER_TIMEOUT or slow_counts == _SLOW_COUNTS:
                     return
                 continue
             slow_counts = 0

@@ -305,10 +305,10 @@ class Replies:
             properties = pika.BasicProperties(reply_to=self._queue, correlation_id=mark)
             channel.raw.basic_publish(self._names.roll, "", b"", properties, mandatory=True)
             present = await self._count_workers(connection, _LONGEST_CALL + travel)
-            patience = (_LONGEST_CALL if present else _QUIET) + travel
+            timeout = (_LONGEST_CALL if present else _QUIET) + travel
             with contextlib.suppress(TimeoutError):
                 while not call.is_returned and (call.heard < present or not present) and channel.is_open:
-                    await asyncio.wait_for(call.is_news.wait(), patience)
+                    await asyncio.wait_for(call.is_news.wait(), timeout)
                     call.is_news.clear()
         finally:
             del self._calls[mark]

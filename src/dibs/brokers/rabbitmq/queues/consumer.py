@@ -170,7 +170,7 @@ class RabbitConsumer:
         """Return no descriptors: the server detects a death by the connection."""
         return ()
 
-    def close(self, patience: Callable[[], float] | None = None) -> None:
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Store pending outcomes, requeue the other deliveries, and disconnect. See `Consumer.close`."""
         if self.is_closed or os.getpid() != self._pid:
             return
@@ -178,19 +178,19 @@ class RabbitConsumer:
         receiver = self._receiver
         if receiver.link.trouble is None:
             self._run(receiver.stop, _GIVE_BACK_TIMEOUT, "ending its subscriptions")
-            self._finish(receiver.link, receiver.link.begin(receiver.finish), patience)
+            self._finish(receiver.link, receiver.link.begin(receiver.finish), timeout)
             self._run(receiver.requeue, _GIVE_BACK_TIMEOUT, "requeueing deliveries")
         receiver.link.close()
         self._mailbox.close()
 
     def _finish(
-        self, link: Link, storing: concurrent.futures.Future[None], patience: Callable[[], float] | None
+        self, link: Link, storing: concurrent.futures.Future[None], timeout: Callable[[], float] | None
     ) -> None:
         """Wait until pending outcomes are stored. During an alarm the server accepts none."""
         began = time.monotonic()
         while not storing.done():
             waited = time.monotonic() - began
-            left = min(self._timeout, max(_LAST_MOMENT, waited + (patience() if patience else math.inf))) - waited
+            left = min(self._timeout, max(_LAST_MOMENT, waited + (timeout() if timeout else math.inf))) - waited
             if left <= 0:
                 storing.cancel()
                 _log.warning("Outcomes could not be stored in time; their jobs run again.")

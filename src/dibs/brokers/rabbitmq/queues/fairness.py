@@ -15,7 +15,7 @@ from dibs.brokers.rabbitmq.queues.subscription import Subscription
 #: Seconds that a delivery may wait for a slot here while another worker may be idle.
 PICKUP_TIMEOUT = 0.05
 #: Seconds for which empty or slow queues may keep a slot idle. Then all queues are subscribed to at once.
-_PATIENCE = 1.0
+_TIMEOUT = 1.0
 #: How often in a row other queues may fill the worker before a waiting queue is subscribed to without a free slot.
 _OVERTAKES = 8
 
@@ -57,7 +57,7 @@ class RoundRobin:
 
     async def _go_round(self) -> bool:
         """Give each subscription one turn, and tell whether turns are still useful."""
-        busy, patience = 0.0, _PATIENCE
+        busy, timeout = 0.0, _TIMEOUT
         for subscription in tuple(self.waiting):
             full_since = time.monotonic()
             self._overtakes = 0
@@ -68,15 +68,15 @@ class RoundRobin:
                 await self._has_room.wait()
             began = time.monotonic()
             busy += began - full_since
-            if len(self.waiting) == 1 or patience <= 0:
+            if len(self.waiting) == 1 or timeout <= 0:
                 return False
-            has_backlog = await subscription.fetch(room, patience)
+            has_backlog = await subscription.fetch(room, timeout)
             del self.waiting[subscription]
             if has_backlog:
                 subscription.unsubscribe()
                 self.waiting[subscription] = None
-                patience = _PATIENCE
+                timeout = _TIMEOUT
             else:
                 self._release(subscription)
-                patience -= time.monotonic() - began
+                timeout -= time.monotonic() - began
         return busy > PICKUP_TIMEOUT  # a faster worker takes what all queues deliver before it must be requeued

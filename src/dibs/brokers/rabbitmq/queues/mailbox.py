@@ -124,14 +124,14 @@ class Mailbox:
         with self._lock:
             return min(self._room, limit) - len(self._arrived)
 
-    def check_overdue(self, patience: float) -> tuple[float, list[Delivery]]:
+    def check_overdue(self, timeout: float) -> tuple[float, list[Delivery]]:
         """Return the seconds until the oldest untaken delivery is overdue, or 0 and all untaken deliveries.
 
         An overdue delivery shows that the worker has no room.
         """
         with self._lock:
             if self._arrived:
-                if (rest := self._arrived[0][0] + patience - time.monotonic()) > 0:
+                if (rest := self._arrived[0][0] + timeout - time.monotonic()) > 0:
                     return rest, []
                 self._room = 0
                 self.overdue_count += 1

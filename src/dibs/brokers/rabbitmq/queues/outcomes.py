@@ -25,7 +25,7 @@ _RECORD_BYTES = 256 * 1024
 #: Seconds between records, and the share of held messages whose outcomes are written without that pause.
 _SPACING, _URGENT = 0.005, 0.25
 #: Seconds after which deliveries are acknowledged without their record's confirm.
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 
 
 class OutcomeWriter:
@@ -104,7 +104,7 @@ class OutcomeWriter:
         self._count += 1
         self._underway.update(holds)
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(0.0 if self._is_stuck else _PATIENCE, self._lose_patience, holds)
+        timer = loop.call_later(0.0 if self._is_stuck else _TIMEOUT, self._time_out, holds)
         record = JournalMessage(body, threadsafe_callback(self._on_over, holds, timer), _answers_of(holds))
         producer.write_record(record)
 
@@ -114,12 +114,12 @@ class OutcomeWriter:
         if holds[0] in self._underway:
             self._let_go(holds)
 
-    def _lose_patience(self, holds: Sequence[HeldMessage]) -> None:
+    def _time_out(self, holds: Sequence[HeldMessage]) -> None:
         if not self._is_stuck:
             self._is_stuck = True
             _log.warning(
                 "The ledger has not confirmed outcomes for %.0f s; jobs are acknowledged without it.",
-                _PATIENCE,
+                _TIMEOUT,
             )
         self._let_go(holds)
 

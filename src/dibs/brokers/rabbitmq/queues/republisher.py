@@ -21,7 +21,7 @@ _log = logging.getLogger("dibs.rabbitmq")
 #: The pause before a refused message is published again.
 _BACKOFF = Backoff(first=1.0, limit=60.0, jitter=False)
 #: Seconds that an optional record may wait to be published, as in an alarm or while its queue is full.
-_PATIENCE = 2.0
+_TIMEOUT = 2.0
 #: Seconds until replacements that the producer keeps retrying are logged, and between two such lines.
 _FIRST_REPORT, _NEXT_REPORT = 5.0, 60.0
 
@@ -65,7 +65,7 @@ class Republisher:
         self._underway[hold] = producer, batch
         producer.submit(batch, threadsafe_callback(self._on_over, hold))
         if hold.replacement.is_optional:
-            asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
+            asyncio.get_running_loop().call_later(_TIMEOUT, self._recall_overdue, hold)
         elif self._report_timer is None:
             self._report_after(_FIRST_REPORT)
 
@@ -86,7 +86,7 @@ class Republisher:
         if hold in self._underway:
             producer, batch = self._underway[hold]
             producer.recall_unsent(batch, threadsafe_callback(self._on_over, hold))
-            asyncio.get_running_loop().call_later(_PATIENCE, self._recall_overdue, hold)
+            asyncio.get_running_loop().call_later(_TIMEOUT, self._recall_overdue, hold)
 
     def suspend(self, hold: HeldMessage) -> None:
         """Hold back the replacement of a lost message until its redelivery. Another worker may have it.

@@ -115,15 +115,15 @@ class Subscription:
             self._wanted = prefetch
             self._has_work.set()
 
-    async def fetch(self, count: int, patience: float) -> bool:
-        """Subscribe for `count` messages, and tell whether the queue had that many. Waits `patience` s at most."""
+    async def fetch(self, count: int, timeout: float) -> bool:
+        """Subscribe for `count` messages, and tell whether the queue had that many. Waits `timeout` s at most."""
         if self.session is None or self.is_paused:
             return False
         before, self._flushed = self._received, asyncio.Event()
         self.widen(count)
         self._has_work.set()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(timeout):
                 await self._flushed.wait()
         return self._received - before >= count
 

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
-from dibs.brokers.rabbitmq.amqp.probe import PATIENCE, Probe
+from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe
 from dibs.brokers.rabbitmq.ledger import control
 from dibs.brokers.rabbitmq.ledger.entries import InUse
 from dibs.brokers.rabbitmq.ledger.streams import LedgerNames, Streams
@@ -165,7 +165,7 @@ class Topology:
         types: Mapping[str, str],
         *,
         may_declare: bool,
-        patience: float = PATIENCE,
+        timeout: float = TIMEOUT,
         streams: Streams | None = None,
     ) -> None:
         """Start with no known queues.
@@ -174,12 +174,12 @@ class Topology:
             names: the namespace's names.
             types: the configured type of each queue. The caller may add more later.
             may_declare: if False, assume that everything exists.
-            patience: seconds after which a silent queue counts as unavailable.
+            timeout: seconds after which a silent queue counts as unavailable.
             streams: where a new gate is announced to running workers.
         """
         self.names = names
         self.may_declare = may_declare
-        self.probe = Probe(patience)
+        self.probe = Probe(timeout)
         #: Queues without dibs' arguments, to which the consumer timeout applies.
         self.foreign: set[str] = set()
         #: Queues whose declare without arguments succeeded.
