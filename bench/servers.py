@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from bench.system import Store
-from tests.rabbit_node import Node
+from tests.support.rabbit_node import Node
 
 _ADD_VHOST = """
 rabbit_vhost:add(<<"{name}">>, <<"bench">>),

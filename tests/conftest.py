@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.rabbit_node import Node
-from tests.rabbit_releases import RELEASE
-from tests.worlds import MemoryWorld, World
-from tests.worlds_sqlite import SqliteWorld
+from tests.support.rabbit_node import Node
+from tests.support.rabbit_releases import RELEASE
+from tests.support.worlds import MemoryWorld, World
+from tests.support.worlds_sqlite import SqliteWorld
 
-pytest_plugins = ["tests.selection"]
+pytest_plugins = ["tests.support.selection"]
 
 # Every run tries the same examples, and a busy machine is not a failure.
 settings.register_profile("dibs", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
@@ -75,7 +75,7 @@ def make_world(name: str, request: pytest.FixtureRequest) -> World:
             path: Path = request.getfixturevalue("tmp_path")
             return SqliteWorld(path)
         case _:
-            from tests.worlds_rabbitmq import RabbitWorld
+            from tests.support.worlds_rabbitmq import RabbitWorld
 
             return RabbitWorld(request.getfixturevalue("rabbit_node"))
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from dibs.tools.chaos.verdict import BROKEN
 from tests.crash.node_keeper import gate_leader, kill_options
-from tests.rabbit_cluster import Cluster
-from tests.rabbit_node import Node
+from tests.support.rabbit_cluster import Cluster
+from tests.support.rabbit_node import Node
 
 _RUNS = ("sqlite", "rabbitmq", "server", "cluster", "unenforced")
 

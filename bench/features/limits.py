@@ -15,7 +15,7 @@ from bench.processes import Tree
 from bench.system import Store
 from dibs import Dibs, Limit
 from dibs.worker.memory import resident_bytes
-from tests.rabbit_node import Node
+from tests.support.rabbit_node import Node
 
 #: The number of jobs in a drain, its target against plain jobs, and the target of a handover in ms.
 PLANS = {Store.SQLITE: (15_000, 0.2, 5), Store.RABBITMQ: (6000, 0.1, 20)}

@@ -9,8 +9,8 @@ import tempfile
 from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 
-from tests.rabbit_node import Node
 from tests.schedules.fleet import Fleet, prove
+from tests.support.rabbit_node import Node
 
 _RUNS = ("sqlite", "rabbitmq", "server")
 

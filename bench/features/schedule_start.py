@@ -18,7 +18,7 @@ from dibs.schedules.changes import Put, Remove
 from dibs.schedules.planning import CATCH_UP
 from dibs.schedules.records import Definition
 from tests.schedules.fleet import Fleet, stop
-from tests.waiting import until
+from tests.support.waiting import until
 
 _COUNT, _STARTS = (10, 1) if "--quick" in sys.argv else (500, 3)
 _TICKS = CATCH_UP["all"]

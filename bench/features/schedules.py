@@ -15,9 +15,9 @@ from dibs import Every
 from dibs.model.message import now_ms
 from dibs.schedules.changes import HISTORY, Put, Restore
 from dibs.schedules.records import Record, Tick, tick_id
-from tests.rabbit_node import Node
 from tests.schedules.fleet import Fleet, owner_of
-from tests.waiting import until
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
 
 _COUNT, _IDLE = (500, 2) if "--quick" in sys.argv else (10_000, 10)
 DAY = 86_400_000

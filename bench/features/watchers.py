@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 from dibs import Dibs, Job
-from tests.rabbit_node import Node
+from tests.support.rabbit_node import Node
 
 _WATCHERS, _SECONDS = 1000, 3
 

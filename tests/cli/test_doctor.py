@@ -5,8 +5,8 @@ from __future__ import annotations
 import signal
 
 from tests.cli.conftest import TASKS, Shell
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 
 def test_where_nothing_is_wrong_it_says_so(shell: Shell) -> None:

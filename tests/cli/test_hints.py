@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.waiting import job, until
+from tests.support.waiting import job, until
 
 ODD = "-o'brien $(touch ran)"
 

@@ -11,7 +11,7 @@ import pytest
 from dibs import BadArguments
 from dibs.cli.lines import read_lines
 from tests.cli.conftest import DIBS
-from tests.waiting import job, until
+from tests.support.waiting import job, until
 
 PAYING = """
 from dataclasses import dataclass

@@ -17,7 +17,7 @@ from dibs.cli.jobs import _follow
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def enqueue(shell: Shell, task: str, *arguments: str) -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Dibs
 from tests.conformance.gated import API, Shop, work
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def open_app(world, shell=None):

@@ -22,10 +22,10 @@ from dibs.worker.supervisor import health
 from dibs.worker.supervisor.probes import serving
 from tests.cli.conftest import Shell
 from tests.cli.test_limits import open_app
-from tests.proxy import Proxy
-from tests.rabbit_node import Node
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.proxy import Proxy
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 TASKS = """\
 import time

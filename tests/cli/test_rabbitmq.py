@@ -10,10 +10,10 @@ import pytest
 from dibs.brokers.contract import Queue
 from dibs.model.message import new_id
 from tests.cli.conftest import Shell
-from tests.rabbit_node import Node
-from tests.waiting import until
-from tests.workers import Worker
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.workers import Worker
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from tests.cli.test_limits import open_app
-from tests.stored_schedules import TICKS, record, store, store_each_status
-from tests.waiting import until
+from tests.support.stored_schedules import TICKS, record, store, store_each_status
+from tests.support.waiting import until
 
 
 @pytest.fixture

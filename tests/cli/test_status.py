@@ -10,8 +10,8 @@ import pytest
 from dibs.brokers import connect
 from tests.cli.conftest import Shell
 from tests.conformance.asking import snapshot
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 
 def worker(shell: Shell, *arguments: str) -> Worker:

@@ -15,8 +15,8 @@ import pytest
 from dibs.brokers import connect
 from dibs.model.message import new_id
 from tests.cli.conftest import DIBS, Shell
-from tests.waiting import receive, until
-from tests.workers import Worker
+from tests.support.waiting import receive, until
+from tests.support.workers import Worker
 
 
 def enqueue(shell: Shell, *arguments: str) -> str:

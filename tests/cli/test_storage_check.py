@@ -8,9 +8,9 @@ import pytest
 
 from dibs.errors import StoreUnusable
 from tests.cli.test_metrics import scraped
-from tests.rooted import as_root
-from tests.waiting import until
-from tests.worlds_sqlite import SqliteWorld
+from tests.support.rooted import as_root
+from tests.support.waiting import until
+from tests.support.worlds_sqlite import SqliteWorld
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import pytest
 
 from dibs.model.headers import TAGS
 from dibs.outcome import Dead
-from tests.waiting import job, receive, until
+from tests.support.waiting import job, receive, until
 
 ODD = "5%_ o'b \"<b>\x1b[2J https://x"
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Shell
-from tests.rabbit_node import Node
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 SECRET = "s3cr3t"
 

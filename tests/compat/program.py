@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from dibs import Backoff, Dibs, Message, current_job
-from tests.evidence import record
+from tests.support.evidence import record
 
 FOLDER = Path(os.environ["DIBS_TEST_FOLDER"])
 WHEN = dt.datetime(2026, 1, 2, tzinfo=dt.UTC)

@@ -5,7 +5,7 @@ from contextlib import closing
 from dibs import Dibs
 from dibs.model.message import new_id, now_ms
 from tests.compat.test_versions import APP, Version
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_a_message_of_the_old_version_has_an_age(shared_world, tmp_path):

@@ -9,7 +9,7 @@ from dibs.model.message import new_id
 from tests.compat.test_versions import Version
 from tests.conformance.asking import drain_until, status
 from tests.conformance.gated import Shop
-from tests.waiting import receive, until
+from tests.support.waiting import receive, until
 
 OLD_APP = """
 import dibs

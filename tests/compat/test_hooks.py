@@ -5,7 +5,7 @@ from contextlib import closing
 from dibs import Dibs, current_job
 from dibs.model.message import new_id
 from tests.compat.test_versions import APP, Version
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_the_released_version_keeps_headers_over_a_retry_a_death_and_a_replay(shared_world, tmp_path):

@@ -6,8 +6,8 @@ from dibs import Dibs
 from dibs.model.message import new_id
 from tests.compat.test_versions import APP, Version
 from tests.conformance.gated import API, work
-from tests.doctor.looking import found, look
-from tests.waiting import until
+from tests.support.waiting import until
+from tests.tools.doctor.looking import found, look
 
 
 def test_doctor_and_limits_name_a_worker_that_is_too_old(shared_world, tmp_path):

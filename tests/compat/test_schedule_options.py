@@ -9,7 +9,7 @@ from tests.compat.test_schedules import tick_until
 from tests.compat.test_versions import PYTHONS
 from tests.schedules.fleet import Fleet
 from tests.schedules.stage import stored
-from tests.waiting import until
+from tests.support.waiting import until
 
 OLD = PYTHONS["0.2.0"]
 TASK = "tests.schedules.program.note"

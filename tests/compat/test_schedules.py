@@ -8,7 +8,7 @@ from dibs.schedules.members import Member
 from tests.compat.test_versions import PYTHONS
 from tests.schedules.fleet import Fleet, stop
 from tests.schedules.stage import stored
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def tick_until(scheduler, condition):

@@ -10,7 +10,7 @@ from dibs import Dibs
 from dibs.model.message import new_id
 from tests.compat.test_versions import APP, PYTHONS, Version
 from tests.conformance.asking import found
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(shared_world, tmp_path, release):

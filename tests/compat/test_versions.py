@@ -14,9 +14,9 @@ from contextlib import contextmanager
 import pytest
 
 from dibs.model.message import new_id
-from tests.evidence import events
-from tests.waiting import until
-from tests.workers import ROOT, Worker
+from tests.support.evidence import events
+from tests.support.waiting import until
+from tests.support.workers import ROOT, Worker
 
 APP = "tests.compat.program:app"
 PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in ("0.1.0", "0.2.0")}

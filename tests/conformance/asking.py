@@ -11,7 +11,7 @@ from dibs.ledger.job_info import JobInfo, JobSelection
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Run
-from tests.waiting import TIMEOUT, receive, until
+from tests.support.waiting import TIMEOUT, receive, until
 
 
 def status(broker: Broker, job_id: str) -> str | None:

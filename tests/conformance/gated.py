@@ -1,7 +1,7 @@
 """An app with unique and limited tasks, and consumers that hold their jobs by hand."""
 
 from dibs import Done, Limit, Unique, UnknownJob
-from tests.waiting import receive, receive_nothing, until
+from tests.support.waiting import receive, receive_nothing, until
 
 API = Limit("api", running=1)
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from dibs.brokers.contract import Consumer
 from dibs.model.message import Delivery
-from tests.remote import RemoteConsumer
-from tests.waiting import receive
+from tests.support.remote import RemoteConsumer
+from tests.support.waiting import receive
 
 
 class Holder:

@@ -20,9 +20,9 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
 from tests.conformance.holder import Holder
 from tests.conformance.model import Job, Model, Place
-from tests.remote import RemoteConsumer
-from tests.waiting import TIMEOUT, until
-from tests.worlds import World
+from tests.support.remote import RemoteConsumer
+from tests.support.waiting import TIMEOUT, until
+from tests.support.worlds import World
 
 #: The most that a consumer holds in a test.
 _LIMIT = 4

@@ -9,9 +9,9 @@ from dibs.errors import ReceiptLost
 from dibs.model.message import new_id, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, cancel_what_is_asked, life, see_cancelled, status
-from tests.remote import RemoteConsumer
-from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
-from tests.worlds import World
+from tests.support.remote import RemoteConsumer
+from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
+from tests.support.worlds import World
 
 
 def answers(broker: Broker, exact: str) -> str:

@@ -10,7 +10,7 @@ from dibs import Backoff, Dibs, UnknownJob, current_job
 from dibs.model.message import now_ms
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import drain_until, found
-from tests.waiting import until
+from tests.support.waiting import until
 
 TAGS, HEADERS = {"order": "7"}, {"tenant": {"id": 1}}
 

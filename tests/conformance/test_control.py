@@ -7,7 +7,7 @@ import pytest
 
 from dibs import BadOption, UnknownQueue
 from tests.conformance.asking import drain_until, found, snapshot
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.errors import UsageError
 from dibs.model.message import new_id
 from dibs.outcome import Dead
-from tests.waiting import job, receive, receive_exactly, until
-from tests.worlds import World
+from tests.support.waiting import job, receive, receive_exactly, until
+from tests.support.worlds import World
 
 
 def info(broker: Broker, name: str) -> QueueInfo:

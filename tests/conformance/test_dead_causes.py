@@ -6,7 +6,7 @@ from dibs.cli.dead_letter_format import summarize
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
 from tests.conformance.test_ledger import take
-from tests.waiting import job, until
+from tests.support.waiting import job, until
 
 
 def text_of(error, cause=None):

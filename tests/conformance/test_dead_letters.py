@@ -13,8 +13,8 @@ from dibs.errors import UnknownQueue
 from dibs.model.message import now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, Done, Reason
-from tests.waiting import job, receive, receive_nothing, until
-from tests.worlds import World
+from tests.support.waiting import job, receive, receive_nothing, until
+from tests.support.worlds import World
 
 
 def bury(broker: Broker, queue: str, bodies: list[bytes]) -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from dibs.model.message import now_ms
 from dibs.outcome import Done
-from tests.waiting import job, receive, receive_nothing, until
-from tests.worlds import World
+from tests.support.waiting import job, receive, receive_nothing, until
+from tests.support.worlds import World
 
 
 def send_and_look_early(broker, consumer, look, **fields):

@@ -12,9 +12,9 @@ from dibs.model.message import now_ms
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import drain_until, found, life
 from tests.conformance.gated import API, Shop, work
-from tests.remote import RemoteConsumer
-from tests.waiting import TIMEOUT, receive, until
-from tests.waiting import job as message
+from tests.support.remote import RemoteConsumer
+from tests.support.waiting import TIMEOUT, receive, until
+from tests.support.waiting import job as message
 
 HOUR = 3600
 PAST = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)

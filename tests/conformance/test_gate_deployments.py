@@ -10,7 +10,7 @@ from dibs.execution.run import Call
 from dibs.model.keys import read_keys
 from dibs.model.message import now_ms
 from tests.conformance.gated import API, Shop, work
-from tests.waiting import receive
+from tests.support.waiting import receive
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from dibs import BadArguments, BadOption, Dibs, Every, Header, current_job
 from dibs.model.keys import DRAFT, read_keys
 from tests.conformance.asking import drain_until, found
 from tests.conformance.gated import API, Shop, work
-from tests.waiting import until
+from tests.support.waiting import until
 
 TENANT = Header("tenant")
 tenant = ContextVar("tenant", default=None)

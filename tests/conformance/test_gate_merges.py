@@ -9,7 +9,7 @@ from dibs import Released, Retry, RetryIn, Unique, current_job
 from dibs.current import RUNNING, CurrentJob
 from tests.conformance.asking import drain_until
 from tests.conformance.gated import Shop
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from dibs import Done, Every, Limit
 from tests.schedules.stage import history, stage_fixture, stored  # noqa: F401
-from tests.waiting import receive
+from tests.support.waiting import receive
 
 
 def test_a_tick_that_meets_a_waiting_job_is_skipped_and_the_next_one_runs(stage):

@@ -8,8 +8,8 @@ import pytest
 
 from dibs.errors import JobExists
 from dibs.model.message import Message
-from tests.waiting import job, receive, receive_exactly
-from tests.worlds import World
+from tests.support.waiting import job, receive, receive_exactly
+from tests.support.worlds import World
 
 
 def test_what_is_sent_is_received_as_it_was(world: World) -> None:

@@ -6,7 +6,7 @@ from dibs.ledger.job_info import Note
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
 from tests.conformance.asking import a_run, life
 from tests.conformance.test_ledger import take
-from tests.waiting import job, receive, until
+from tests.support.waiting import job, receive, until
 
 
 def next_run():

@@ -12,7 +12,7 @@ import pytest
 
 from dibs import Backoff, Bury, Dead, DeadJob, Dibs, JobFailed, ReceiptLost, current_job
 from dibs.model.message import new_id
-from tests.waiting import job, receive, until
+from tests.support.waiting import job, receive, until
 
 HEADERS = {"tenant": "ünï", "nested": {"list": [1, 2.5, None, True]}, "CC": ["default"]}
 

@@ -12,8 +12,8 @@ from dibs.model.message import Delivery, Message, new_id, now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
 from tests.conformance.asking import a_run, life, listed, snapshot, status
-from tests.waiting import TIMEOUT, job, receive, until
-from tests.worlds import World
+from tests.support.waiting import TIMEOUT, job, receive, until
+from tests.support.worlds import World
 
 
 def take(broker: Broker, *messages: Message) -> tuple[Consumer, list[Delivery]]:

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.conformance.machine import Machine
-from tests.worlds import World
+from tests.support.worlds import World
 
 #: How many examples each broker gets; those of RabbitMQ take seconds.
 _EXAMPLES = {"memory": 100, "sqlite": 40}

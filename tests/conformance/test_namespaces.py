@@ -7,7 +7,7 @@ import pytest
 from dibs import Dibs, UnknownJob
 from dibs.model.message import new_id
 from tests.conformance.asking import drain_until
-from tests.waiting import until
+from tests.support.waiting import until
 
 on_sqlite = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
 

@@ -6,7 +6,7 @@ import pytest
 
 from dibs.brokers.contract import Queue
 from dibs.errors import BrokerBusy
-from tests.waiting import job, until
+from tests.support.waiting import job, until
 
 
 def interrupt_every_line(call, handler):

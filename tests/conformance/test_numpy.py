@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dibs import BadArguments, Every, current_job
-from tests.waiting import until
+from tests.support.waiting import until
 
 SENT = {"spam": np.True_, np.str_("score"): np.float32(0.75), "more": [np.uint8(7), np.float64(2), np.str_("a")]}
 PLAIN = {"spam": True, "score": 0.75, "more": [7, 2.0, "a"]}

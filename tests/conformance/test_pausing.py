@@ -5,8 +5,8 @@ from __future__ import annotations
 from dibs.brokers.contract import Broker, Consumer
 from dibs.outcome import Done
 from tests.conformance.asking import status
-from tests.waiting import TIMEOUT, job, receive, receive_nothing, until
-from tests.worlds import World
+from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
+from tests.support.worlds import World
 
 
 def is_paused(broker: Broker, name: str) -> bool:

@@ -5,7 +5,7 @@ from contextlib import closing
 from dibs.model.message import now_ms
 from dibs.outcome import Dead
 from tests.conformance.asking import snapshot, status
-from tests.waiting import job, receive, until
+from tests.support.waiting import job, receive, until
 
 LONG_AGO = now_ms() // 1000 * 1000 - 600_000
 

@@ -13,7 +13,7 @@ import pytest
 
 from dibs import Dibs, Job, JobFailed, ResultCancelled, ResultPending, UnknownJob
 from dibs.model.message import new_id
-from tests.worlds import World
+from tests.support.worlds import World
 
 #: Another program: it knows no task.
 ASKING = """\

@@ -7,10 +7,10 @@ from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.headers import ORIGIN
 from dibs.model.keys import read_keys
 from dibs.outcome import Done
-from tests.doctor.looking import found, look
 from tests.schedules.stage import history, on, snapshot, stage_fixture, stored  # noqa: F401
-from tests.stored_schedules import record, store
-from tests.waiting import receive, until
+from tests.support.stored_schedules import record, store
+from tests.support.waiting import receive, until
+from tests.tools.doctor.looking import found, look
 
 MINUTELY = Every(minutes=1)
 FIRST, SECOND = "note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"

@@ -8,7 +8,7 @@ from dibs import BadName, BadOption, Cron, Every, Retry, UnknownSchedule
 from dibs.brokers import connect
 from dibs.tools.move.mover import Mover
 from tests.schedules.stage import START, history, on, stage_fixture, stored  # noqa: F401
-from tests.waiting import until
+from tests.support.waiting import until
 
 MINUTELY = Every(minutes=1)
 EVERY_TICK = Every(minutes=1, catch_up="all", overlap=True)

@@ -11,7 +11,7 @@ import pytest
 from dibs import BadOption, RetryIn
 from dibs.model.selection import exact_pattern
 from tests.conformance.asking import drain_until, found, paged, snapshot
-from tests.waiting import receive, until
+from tests.support.waiting import receive, until
 
 
 @pytest.fixture

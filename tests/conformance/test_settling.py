@@ -9,8 +9,8 @@ from dibs.brokers.contract import Broker
 from dibs.errors import ReceiptLost
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
-from tests.waiting import is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
-from tests.worlds import World
+from tests.support.waiting import is_idle_while_full, job, receive, receive_exactly, receive_nothing, until
+from tests.support.worlds import World
 
 
 def test_a_job_is_held_by_one_consumer_at_a_time(world: World) -> None:

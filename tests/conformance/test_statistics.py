@@ -9,8 +9,8 @@ from dibs.ledger.statistics import MINUTE, Minute, PastRun
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 from tests.conformance.asking import a_run
-from tests.waiting import job, receive, until
-from tests.worlds import World
+from tests.support.waiting import job, receive, until
+from tests.support.worlds import World
 
 HOUR = 60 * MINUTE
 

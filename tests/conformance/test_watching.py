@@ -9,7 +9,7 @@ from dibs import Done, Progress, UnknownJob
 from dibs.client import watch
 from dibs.ledger.job_info import Note
 from tests.conformance.asking import a_run, found, snapshot
-from tests.waiting import TIMEOUT, receive, until
+from tests.support.waiting import TIMEOUT, receive, until
 
 
 @pytest.fixture

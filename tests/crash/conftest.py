@@ -12,10 +12,10 @@ from dibs import Dibs
 from dibs.ledger.job_info import JobInfo, Status
 from dibs.model.message import new_id
 from tests.crash import plain_tasks, tasks
-from tests.evidence import Event, events
-from tests.waiting import TIMEOUT, until
-from tests.workers import Worker
-from tests.worlds import World
+from tests.support.evidence import Event, events
+from tests.support.waiting import TIMEOUT, until
+from tests.support.workers import Worker
+from tests.support.worlds import World
 
 
 class Stage:

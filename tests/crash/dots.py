@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 from dibs import Dibs
-from tests.evidence import events, record
+from tests.support.evidence import events, record
 
 app = Dibs(namespace=os.environ["DIBS_TEST_NAMESPACE"])
 LOG = os.environ["DIBS_TEST_LOG"]

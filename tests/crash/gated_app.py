@@ -5,7 +5,7 @@ import signal
 import time
 
 from dibs import Dibs, Limit
-from tests.evidence import record
+from tests.support.evidence import record
 
 
 def work(path: str, key: str, action: str = "") -> str:

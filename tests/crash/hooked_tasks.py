@@ -9,8 +9,8 @@ from contextvars import ContextVar
 
 from dibs import DeadJob, Dibs, current_job
 from dibs.sentry import instrument
-from tests.evidence import record
-from tests.recording_sentry import init
+from tests.support.evidence import record
+from tests.support.recording_sentry import init
 
 LOG = os.environ["DIBS_TEST_LOG"]
 app = Dibs(namespace=os.environ["DIBS_TEST_NAMESPACE"], defaults={"retries": 0})

@@ -20,10 +20,10 @@ from dibs.brokers.move_contract import MoveItem
 from dibs.model.message import new_id
 from dibs.tools.move.mover import Mover
 from tests.crash import tasks
-from tests.evidence import Event, events
-from tests.rabbit_node import Node
-from tests.workers import ROOT, Worker
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.evidence import Event, events
+from tests.support.rabbit_node import Node
+from tests.support.workers import ROOT, Worker
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 #: Every direction there is.
 ROUTES = ["sqlite-sqlite", "sqlite-rabbitmq", "rabbitmq-sqlite"]

@@ -10,7 +10,7 @@ import time
 
 from dibs import Backoff, Dibs, current_job
 from tests.crash import gil
-from tests.evidence import record
+from tests.support.evidence import record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""))
 LOG = os.environ.get("DIBS_TEST_LOG", "/dev/null")

@@ -9,7 +9,7 @@ import os
 from typing import Any
 
 from dibs import Backoff, Dibs, Message, current_job
-from tests.evidence import record
+from tests.support.evidence import record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""), unknown_task_limit=0)
 LOG = os.environ.get("DIBS_TEST_LOG", "/dev/null")

@@ -12,7 +12,7 @@ import time
 
 from dibs import Backoff, Bury, Dibs, Message, current_job
 from tests.crash import gil
-from tests.evidence import record
+from tests.support.evidence import record
 
 app = Dibs(namespace=os.environ.get("DIBS_TEST_NAMESPACE", ""))
 #: What `grow` keeps.

@@ -22,14 +22,14 @@ from hypothesis import HealthCheck, Phase, given, settings
 from dibs import Dibs
 from tests.conftest import make_world
 from tests.crash.strangers import digest
-from tests.evidence import events
-from tests.raw_amqp import FRAME_BYTES, RawPublisher, long, properties, short, table
-from tests.strange import BODIES, MESSAGES, QUEUES, TASKS, Strange
-from tests.waiting import until
-from tests.workers import ROOT, Worker, is_alive
-from tests.worlds import World
-from tests.worlds_rabbitmq import RabbitWorld
-from tests.worlds_sqlite import SqliteWorld
+from tests.support.evidence import events
+from tests.support.raw_amqp import FRAME_BYTES, RawPublisher, long, properties, short, table
+from tests.support.strange import BODIES, MESSAGES, QUEUES, TASKS, Strange
+from tests.support.waiting import until
+from tests.support.workers import ROOT, Worker, is_alive
+from tests.support.worlds import World
+from tests.support.worlds_rabbitmq import RabbitWorld
+from tests.support.worlds_sqlite import SqliteWorld
 
 #: What the log says where a message did harm: to an executor, to the connection, to a channel, to its record.
 _TROUBLE = (

@@ -24,13 +24,13 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from dibs.errors import BrokerBusy, BrokerUnavailable, HandoverUncertain, LedgerUnavailable
 from tests.crash.conftest import Stage
-from tests.load import Load
-from tests.proxy import Direction, Proxy
-from tests.rabbit_node import Node
-from tests.rabbit_releases import SYSTEM
-from tests.waiting import receive_nothing, until
-from tests.workers import ROOT, Worker, is_alive
-from tests.worlds import MemoryWorld
+from tests.support.load import Load
+from tests.support.proxy import Direction, Proxy
+from tests.support.rabbit_node import Node
+from tests.support.rabbit_releases import SYSTEM
+from tests.support.waiting import receive_nothing, until
+from tests.support.workers import ROOT, Worker, is_alive
+from tests.support.worlds import MemoryWorld
 
 #: Lines that a worker may say of one outage: two connections are lost and come back, and what is settled late.
 CALM = 12

@@ -23,10 +23,10 @@ from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import Message
 from tests.crash.conftest import Stage
-from tests.rooted import as_root
-from tests.waiting import until
-from tests.workers import Worker
-from tests.worlds_sqlite import Process, SqliteWorld
+from tests.support.rooted import as_root
+from tests.support.waiting import until
+from tests.support.workers import Worker
+from tests.support.worlds_sqlite import Process, SqliteWorld
 
 #: A user to whom read-only means something, where root runs the tests.
 NOBODY = 65534

@@ -11,9 +11,9 @@ import pytest
 
 from dibs.outcome import Done
 from tests.crash.conftest import Stage
-from tests.rabbit_node import Node
-from tests.waiting import job, receive, until
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.rabbit_node import Node
+from tests.support.waiting import job, receive, until
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 JOBS = 1000
 

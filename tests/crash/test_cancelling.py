@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def cancel(stage: Stage, job: str) -> str:

@@ -21,8 +21,8 @@ from dibs.model.selection import EVERY
 from dibs.tools.chaos.processes import Processes
 from dibs.tools.chaos.tasks import NAMESPACE, PLAIN
 from tests.crash.node_keeper import kill_options
-from tests.rabbit_node import Node
-from tests.waiting import until
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
 
 COMMAND = [sys.executable, "-P", "-m", "dibs", "chaos", "--json", "--patience", "60"]
 #: What is made at least once in 25 seconds; executors more often.

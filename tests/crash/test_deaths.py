@@ -17,9 +17,9 @@ import pytest
 from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS
 from tests.crash.conftest import Stage
-from tests.waiting import until
-from tests.workers import Worker, is_alive
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.waiting import until
+from tests.support.workers import Worker, is_alive
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 
 def test_a_job_whose_executor_is_killed_is_done_by_the_next_one(stage: Stage, tmp_path: Path) -> None:

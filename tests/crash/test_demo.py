@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE
-from tests.waiting import until
-from tests.worlds import World
-from tests.worlds_sqlite import Process
+from tests.support.waiting import until
+from tests.support.worlds import World
+from tests.support.worlds_sqlite import Process
 
 pytestmark = pytest.mark.releases
 

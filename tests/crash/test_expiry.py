@@ -6,8 +6,8 @@ import subprocess
 import sys
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
-from tests.workers import ROOT
+from tests.support.waiting import until
+from tests.support.workers import ROOT
 
 
 def test_a_job_that_no_worker_could_start_in_time_is_dead_and_shown(stage: Stage) -> None:

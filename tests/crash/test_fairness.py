@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("shape", ["two-workers", "one-worker"])

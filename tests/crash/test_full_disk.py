@@ -15,9 +15,9 @@ from dibs.model.selection import EVERY
 from dibs.outcome import Dead, Done, RetryIn, Run
 from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.snapshot import DoctorSnapshot
-from tests.rooted import as_root
-from tests.waiting import job
-from tests.worlds_sqlite import Process, SqliteWorld
+from tests.support.rooted import as_root
+from tests.support.waiting import job
+from tests.support.worlds_sqlite import Process, SqliteWorld
 
 pytestmark = pytest.mark.slow
 

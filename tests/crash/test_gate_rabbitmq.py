@@ -18,10 +18,10 @@ from dibs.model.keys import Keys, with_keys
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import status
 from tests.conformance.gated import API, Shop, work
-from tests.rabbit_releases import RELEASE
-from tests.remote import RemoteConsumer
-from tests.waiting import is_idle_while_full, job, receive, receive_nothing, until
-from tests.workers import ROOT
+from tests.support.rabbit_releases import RELEASE
+from tests.support.remote import RemoteConsumer
+from tests.support.waiting import is_idle_while_full, job, receive, receive_nothing, until
+from tests.support.workers import ROOT
 
 pytestmark = pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 

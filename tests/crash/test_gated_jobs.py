@@ -7,9 +7,9 @@ import pytest
 
 from dibs import JobFailed
 from tests.crash.gated_app import make_app
-from tests.evidence import events
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.evidence import events
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 
 @pytest.fixture

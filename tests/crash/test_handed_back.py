@@ -8,10 +8,10 @@ import pytest
 
 from dibs import Dibs
 from tests.conftest import make_world
-from tests.evidence import events
-from tests.waiting import until
-from tests.workers import Worker
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.evidence import events
+from tests.support.waiting import until
+from tests.support.workers import Worker
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 
 def test_plain_messages_that_were_only_handed_back_are_no_suspects(

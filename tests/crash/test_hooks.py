@@ -4,8 +4,8 @@ import signal
 import socket
 
 from dibs.worker.supervisor.crashes import CRASH_LIMIT
-from tests.waiting import job, until
-from tests.workers import is_alive
+from tests.support.waiting import job, until
+from tests.support.workers import is_alive
 
 HEADERS = {"tenant": "acme", "dibs-tags": {"order": "7"}}
 LAST_CHANCE = {"task": "kill", "headers": HEADERS, "crashes": CRASH_LIMIT - 1}

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.rabbit_node import Node
-from tests.waiting import until
-from tests.worlds import World
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.worlds import World
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 #: Seconds after which the impatient server takes a job away, give or take its tick of one second.
 TIMEOUT = 3.0

@@ -7,10 +7,10 @@ import pytest
 
 from dibs import Dibs
 from tests.crash.conftest import Stage
-from tests.evidence import record
-from tests.proxy import Proxy
-from tests.waiting import until
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.evidence import record
+from tests.support.proxy import Proxy
+from tests.support.waiting import until
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 
 @pytest.fixture

@@ -26,10 +26,10 @@ from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import MoveCounts
 from tests.crash.moving import EACH_END, ROUTES, Route
 from tests.crash.test_broken_rabbitmq import operator
-from tests.proxy import Proxy
-from tests.rabbit_node import Node
-from tests.waiting import job, receive, until
-from tests.worlds_sqlite import Process
+from tests.support.proxy import Proxy
+from tests.support.rabbit_node import Node
+from tests.support.waiting import job, receive, until
+from tests.support.worlds_sqlite import Process
 
 _DAY_MS = 86_400_000
 

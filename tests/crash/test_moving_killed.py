@@ -14,7 +14,7 @@ import pytest
 
 from dibs import Dibs
 from tests.crash.moving import EACH_END, Route, doubts_in
-from tests.rabbit_node import Node
+from tests.support.rabbit_node import Node
 
 #: How often a mover is killed, and within how many seconds of its start.
 _KILLS, _WITHIN = 20, 0.5

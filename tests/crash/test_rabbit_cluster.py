@@ -19,10 +19,10 @@ from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
 from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
-from tests.doctor.looking import look
-from tests.load import Load
-from tests.rabbit_cluster import Cluster
-from tests.waiting import job, receive, receive_nothing, until
+from tests.support.load import Load
+from tests.support.rabbit_cluster import Cluster
+from tests.support.waiting import job, receive, receive_nothing, until
+from tests.tools.doctor.looking import look
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_an_executor_that_has_grown_is_replaced_between_jobs(stage: Stage) -> None:

@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_a_signal_adds_an_executor_and_its_slots(stage: Stage, tmp_path: Path) -> None:

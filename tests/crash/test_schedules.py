@@ -6,7 +6,7 @@ import pytest
 
 from dibs import Every
 from tests.schedules.fleet import Fleet, prove
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.crash.conftest import Stage
-from tests.waiting import job, until
-from tests.workers import Worker
-from tests.worlds_sqlite import SqliteWorld
+from tests.support.waiting import job, until
+from tests.support.workers import Worker
+from tests.support.worlds_sqlite import SqliteWorld
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -223,7 +223,7 @@ def test_reload_starts_anew_when_a_file_changes_and_waits_out_an_error(tmp_path:
     world = SqliteWorld(tmp_path)
     source = tmp_path / "shop.py"
     code = (
-        "import os\nfrom dibs import Dibs, Message\nfrom tests.evidence import record\n"
+        "import os\nfrom dibs import Dibs, Message\nfrom tests.support.evidence import record\n"
         f"app = Dibs({world.url!r})\n"
         "@app.consumer('plain')\n"
         f"def take(message: Message) -> None: record({str(tmp_path / 'log')!r}, 'VERSION', message.text)\n"

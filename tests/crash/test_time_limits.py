@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.crash.conftest import Stage
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def reasons(stage: Stage, queue: str = "default") -> list[tuple[str, str]]:

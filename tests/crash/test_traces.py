@@ -14,9 +14,9 @@ from dibs import Dibs
 from dibs.model.message import new_id
 from dibs.otel import instrument
 from tests.crash import traced_tasks
-from tests.waiting import until
-from tests.workers import Worker
-from tests.worlds import World
+from tests.support.waiting import until
+from tests.support.workers import Worker
+from tests.support.worlds import World
 
 
 def spans_in(path: Path) -> list[dict[str, Any]]:

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Browser, expect, sync_playwright
 
 from tests.dashboard.scenes import Scene
-from tests.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT
 
 #: It asks nobody outside for anything. Its profile is a new and empty one.
 FLAGS = [

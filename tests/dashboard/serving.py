@@ -15,8 +15,8 @@ from dibs import Dibs
 from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.site import Site
-from tests.proxy import stop_accepting
-from tests.waiting import until
+from tests.support.proxy import stop_accepting
+from tests.support.waiting import until
 
 
 class _Server(uvicorn.Server):

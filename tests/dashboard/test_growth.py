@@ -13,7 +13,7 @@ from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
-from tests.waiting import until
+from tests.support.waiting import until
 
 #: Has the paused page take in so many news, and pauses it again: what each leaves behind for a moment must not count.
 _TAKE_NEWS = """(count) => new Promise((resolve) => {

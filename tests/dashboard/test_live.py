@@ -15,8 +15,8 @@ from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, a_run, busy
 from tests.dashboard.serving import served
 from tests.dashboard.test_access import TOKEN
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 TASKS = """\
 import time

@@ -14,7 +14,7 @@ from dibs.outcome import Dead, Done
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import TRACEBACK, a_run
 from tests.dashboard.serving import served
-from tests.waiting import receive
+from tests.support.waiting import receive
 
 _JOBS, _OVER = 100_000, 3000
 

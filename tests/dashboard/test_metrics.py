@@ -13,7 +13,7 @@ from dibs import Dibs
 from dibs.model.message import now_ms
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import served
-from tests.waiting import job, until
+from tests.support.waiting import job, until
 
 TOKEN = "a token that is long enough"
 

@@ -17,10 +17,10 @@ from dibs.model.message import now_ms
 from tests.dashboard.looking import eye
 from tests.dashboard.serving import served
 from tests.dashboard.test_live import TASKS
-from tests.rabbit_node import Node
-from tests.waiting import until
-from tests.workers import Worker
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.workers import Worker
+from tests.support.worlds_rabbitmq import RabbitWorld
 
 
 def test_pages_show_what_workers_do_and_survive_the_server(

@@ -15,8 +15,8 @@ from tests.dashboard.looking import eye
 from tests.dashboard.scenes import IMAGE
 from tests.dashboard.serving import served
 from tests.dashboard.test_access import token_of
-from tests.stored_schedules import PAST, TICKS, record, store, store_each_status
-from tests.waiting import until
+from tests.support.stored_schedules import PAST, TICKS, record, store, store_each_status
+from tests.support.waiting import until
 
 ODD = f"{IMAGE} &#+%{{}}{'w' * 100} "
 

@@ -15,7 +15,7 @@ from dibs.dashboard import source as module
 from dibs.dashboard.source import DataSource
 from dibs.outcome import Done
 from tests.dashboard.scenes import Scene, a_run
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from tests.dashboard.looking import eye
 from tests.dashboard.scenes import IMAGE, OVERRIDE
 from tests.dashboard.serving import served
 from tests.dashboard.test_access import token_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def test_jobs_are_found_and_replayed_by_tag(browser, shared_world):

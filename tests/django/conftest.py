@@ -11,7 +11,7 @@ from pathlib import Path
 import django
 import pytest
 
-from tests.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, until
 
 collect_ignore = ["project", *["newest"] * (django.VERSION < (6,))]
 SOURCE = Path(__file__).with_name("project")

@@ -30,7 +30,7 @@ def write_everything(project, *, is_async):
     project.env["PYTHONPATH"] = str(Path(__file__).parents[2])
     found = project.shell(f"""
         from shop.writes import prepare, state, write
-        from tests.waiting import until
+        from tests.support.waiting import until
         call_command("migrate", run_syncdb=True)
         prepare()
         until(lambda: state() == {BEFORE})

@@ -18,8 +18,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.waiting import TIMEOUT, until
-from tests.workers import ROOT, Worker
+from tests.support.waiting import TIMEOUT, until
+from tests.support.workers import ROOT, Worker
 
 DOCS = ROOT / "docs"
 MANUAL = sorted(page for page in DOCS.rglob("*.md") if "_build" not in page.parts)

@@ -9,8 +9,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.waiting import TIMEOUT, until
-from tests.workers import is_alive
+from tests.support.waiting import TIMEOUT, until
+from tests.support.workers import is_alive
 
 JOBS = """
 import os, time

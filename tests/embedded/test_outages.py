@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.proxy import Proxy
-from tests.waiting import TIMEOUT
+from tests.support.proxy import Proxy
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.slow
 

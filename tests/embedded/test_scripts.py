@@ -8,7 +8,7 @@ import pytest
 
 from dibs import AppNotFound, BadOption, Dibs
 from tests.embedded.conftest import JOBS
-from tests.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, until
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ import pytest
 
 from dibs import Dibs
 from tests.embedded.conftest import JOBS
-from tests.waiting import TIMEOUT, job, until
-from tests.workers import ROOT, is_alive
+from tests.support.waiting import TIMEOUT, job, until
+from tests.support.workers import ROOT, is_alive
 
 pytestmark = pytest.mark.slow
 

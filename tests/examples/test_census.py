@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 from examples import stdlib_census
-from tests.workers import ROOT
-from tests.worlds import World
+from tests.support.workers import ROOT
+from tests.support.worlds import World
 
 
 def census(*arguments: str, env: dict[str, str]) -> subprocess.CompletedProcess[str]:

@@ -10,8 +10,8 @@ import yaml
 
 from dibs.cli.main import _parser
 from tests.docs.reader import Reader
-from tests.waiting import TIMEOUT, until
-from tests.workers import ROOT, Worker
+from tests.support.waiting import TIMEOUT, until
+from tests.support.workers import ROOT, Worker
 
 EXAMPLE = ROOT / "examples" / "docker"
 SERVICES = yaml.safe_load((EXAMPLE / "compose.yaml").read_text())["services"]

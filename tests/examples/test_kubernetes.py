@@ -6,7 +6,7 @@ import subprocess
 import pytest
 import yaml
 
-from tests.workers import ROOT
+from tests.support.workers import ROOT
 
 DEPLOYMENT, SCALER = yaml.safe_load_all((ROOT / "examples" / "kubernetes.yaml").read_text())
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.waiting import until
-from tests.workers import ROOT, Worker
-from tests.worlds import World
+from tests.support.waiting import until
+from tests.support.workers import ROOT, Worker
+from tests.support.worlds import World
 
 TEXTS = ["Pune..", "Agra.", "Delhi.", "Kochi.", "Goa"]
 

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.dashboard import conftest as dashboard
-from tests.waiting import TIMEOUT
-from tests.workers import ROOT
+from tests.support.waiting import TIMEOUT
+from tests.support.workers import ROOT
 
 browser = dashboard.browser
 

@@ -16,10 +16,10 @@ import pika
 import pytest
 
 from dibs import Dibs
-from tests.evidence import Event, events
-from tests.rabbit_node import Node, _free_port
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.evidence import Event, events
+from tests.support.rabbit_node import Node, _free_port
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 EXAMPLES = Path(__file__).parent.parent.parent / "examples" / "interop"
 #: Every queue and exchange of these tests; the programs use fixed names, so each test begins without them.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from dibs import Dibs, Message
-from tests.evidence import record
+from tests.support.evidence import record
 
 app = Dibs()
 LOG = os.environ.get("DIBS_TEST_LOG", "/dev/null")

@@ -12,8 +12,8 @@ import pytest
 
 from tests.interop import tasks
 from tests.interop.conftest import EXAMPLES, Bench
-from tests.rabbit_node import Node
-from tests.waiting import until
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
 
 #: Runs the program of a language: queue, task, arguments as JSON texts. Returns the exit code.
 Enqueue = Callable[..., int]

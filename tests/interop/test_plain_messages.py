@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.conftest import EXAMPLES, Bench
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.releases
 each_language = pytest.mark.parametrize("language", ["python", "go"])

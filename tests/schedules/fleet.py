@@ -11,8 +11,8 @@ from dibs import Dibs
 from dibs.model.message import new_id, now_ms
 from dibs.schedules.records import tick_id
 from tests.schedules.stage import stored
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 
 class Fleet(ExitStack):

@@ -12,7 +12,7 @@ from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
-from tests.waiting import until
+from tests.support.waiting import until
 
 PLAN = Plan(seed=1, jobs=10, seconds=10)
 

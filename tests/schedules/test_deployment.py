@@ -8,8 +8,8 @@ import pytest
 
 from dibs import Dibs, Every
 from dibs.model.message import new_id
-from tests.waiting import until
-from tests.workers import Worker
+from tests.support.waiting import until
+from tests.support.workers import Worker
 
 SHOP = """
 import os, pathlib, time

@@ -9,11 +9,11 @@ from dibs import Every
 from dibs.brokers.rabbitmq.ledger import standstill
 from dibs.brokers.rabbitmq.schedules import log
 from dibs.schedules.members import Member
-from tests.doctor.looking import found, look
-from tests.rabbit_node import Node
 from tests.schedules.stage import Stage, history, stored
-from tests.waiting import until
-from tests.worlds_rabbitmq import RabbitWorld
+from tests.support.rabbit_node import Node
+from tests.support.waiting import until
+from tests.support.worlds_rabbitmq import RabbitWorld
+from tests.tools.doctor.looking import found, look
 
 pytestmark = pytest.mark.slow
 

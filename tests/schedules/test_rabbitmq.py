@@ -16,10 +16,10 @@ from dibs.brokers.rabbitmq.schedules.state import Elected, Staged, State
 from dibs.ledger.snapshot import ExecutorInfo, Running
 from dibs.model.message import now_ms
 from dibs.schedules.planning import plan
-from tests.doctor.looking import found, look
 from tests.schedules.stage import history, on, snapshot, stage_fixture, stored  # noqa: F401
-from tests.waiting import receive, until
-from tests.workers import ROOT
+from tests.support.waiting import receive, until
+from tests.support.workers import ROOT
+from tests.tools.doctor.looking import found, look
 
 pytestmark = on("rabbitmq")
 

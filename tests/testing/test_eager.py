@@ -9,7 +9,7 @@ import pytest
 
 from dibs import BadArguments, JobFailed, ResultPending
 from dibs.testing import worker
-from tests.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import BadArguments, BadTask, Dibs, Done, Limit, ResultPending, UnknownTask, UsageError
 from dibs.testing import Sandbox, broker
-from tests.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, until
 
 
 def test_a_connected_app_gets_an_empty_broker_and_then_its_own_again(app, double):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from tests.worlds import World
+from tests.support.worlds import World
 
 #: To be followed by `one` or `many`, and a count.
 PRODUCER = [sys.executable, "-m", "tests.work.app"]

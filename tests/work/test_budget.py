@@ -10,8 +10,8 @@ import subprocess
 from collections import Counter
 
 from dibs.model.message import new_id
+from tests.support.workers import ROOT
 from tests.work.programs import WATCHED, environment
-from tests.workers import ROOT
 
 BUDGET = {
     "sqlite": {

@@ -6,9 +6,9 @@ import subprocess
 import sys
 
 from dibs.model.message import new_id
+from tests.support.workers import ROOT
+from tests.support.worlds import World
 from tests.work.programs import PRODUCER, WORKER, environment
-from tests.workers import ROOT
-from tests.worlds import World
 
 #: What no worker needs, and what only those of another broker do.
 _NEEDLESS = {"email", "http", "importlib.metadata", "multiprocessing", "tempfile", "zipfile"}

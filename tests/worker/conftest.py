@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.model.message import Message
-from tests.workers import Worker
+from tests.support.workers import Worker
 
 HEAD = """\
 import asyncio, logging, os, signal, subprocess, sys, threading, time

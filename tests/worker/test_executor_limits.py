@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
 SOURCE = """

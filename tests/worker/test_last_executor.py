@@ -6,7 +6,7 @@ import re
 import signal
 from contextlib import closing
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def readiness(port):

@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from dibs import JobFailed
-from tests.waiting import until
-from tests.workers import is_alive
+from tests.support.waiting import until
+from tests.support.workers import is_alive
 
 #: Shortens the five seconds after which an executor reports a run that is still going on.
 IMPATIENT = "import dibs.worker.options, dibs.worker.executor.watch\n"

@@ -11,7 +11,7 @@ import termios
 
 import pytest
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 SOURCE = """
 @task

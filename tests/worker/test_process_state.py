@@ -3,7 +3,7 @@
 import pytest
 
 from dibs import JobFailed
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
 SOURCE = """

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 SENTRY = """
 import json, sentry_sdk

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from dibs.worker.jsonlog import JsonFormatter
-from tests.waiting import until
+from tests.support.waiting import until
 
 SOURCE = """
 printing = threading.Lock()

@@ -6,9 +6,9 @@ import signal
 import pytest
 
 from dibs import JobFailed
-from tests.waiting import until
+from tests.support.waiting import until
+from tests.support.workers import is_alive
 from tests.worker.conftest import MODES
-from tests.workers import is_alive
 
 FORK = """
 @task

@@ -334,7 +334,7 @@ class Broker(Protocol):
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
         """Look at what this broker stands on, and change nothing. What is wrong stands among the facts.
 
-        Held by `tests/doctor/`.
+        Held by `tests/tools/doctor/`.
 
         Args:
             queues: to be looked at too, where the broker can't find them by itself, each as it is to be made.

@@ -22,7 +22,7 @@ from django.utils import timezone
 import dibs
 from dibs.django import DibsBackend, get_app, task_options
 from dibs.testing import Sandbox
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def finish(result):

@@ -7,8 +7,8 @@ from playwright.sync_api import expect
 
 from tests.dashboard.conftest import browser  # noqa: F401 -- a fixture
 from tests.django.conftest import Project
-from tests.waiting import TIMEOUT
-from tests.workers import ROOT
+from tests.support.waiting import TIMEOUT
+from tests.support.workers import ROOT
 
 SERVERS = {
     # One synchronous process, which an open stream would block.

@@ -13,7 +13,7 @@ import pytest
 from shop import tasks
 
 from dibs import Dibs, JobFailed
-from tests.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, until
 
 PID = "SELECT pg_backend_pid()"
 

@@ -7,7 +7,7 @@ import pytest
 from billing import reports, tasks
 from django.tasks.exceptions import TaskResultDoesNotExist
 
-from tests.waiting import TIMEOUT, until
+from tests.support.waiting import TIMEOUT, until
 
 
 def wait(result):

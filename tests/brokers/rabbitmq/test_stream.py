@@ -1,0 +1,289 @@
+"""Reading streams: all of them, from anywhere, to the end that they have when asked, on each release."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import secrets
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import Any, TypeVar
+from unittest.mock import AsyncMock
+
+import pika
+import pytest
+from pika.adapters.blocking_connection import BlockingChannel
+
+from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq.amqp.link import Link
+from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
+from dibs.errors import BrokerError
+from dibs.model.url import parse
+from tests.support.rabbit_node import Node
+from tests.support.waiting import TIMEOUT, until
+
+_T = TypeVar("_T")
+
+pytestmark = pytest.mark.releases
+
+SMALL_SEGMENT = 50_000
+
+
+class Stream:
+    """A stream of the test's own, written by a stranger and read by ours."""
+
+    def __init__(self, node: Node) -> None:
+        self.name = f"s{secrets.token_hex(4)}"
+        self._node = node
+        self._stranger = pika.BlockingConnection(pika.URLParameters(f"{node.url}%2f"))
+        self.channel: BlockingChannel = self._stranger.channel()
+        self.link = Link(parse(node.url), "test")
+
+    def make(self, **arguments: Any) -> None:
+        """Declare it."""
+        self.channel.queue_declare(self.name, durable=True, arguments={"x-queue-type": "stream", **arguments})
+        until(self._is_up)
+
+    def _is_up(self) -> bool:
+        with suppress(BrokerError):
+            return self.end() == 0
+        return False
+
+    def write(self, *bodies: bytes) -> None:
+        """Append entries, and wait until they are there."""
+        channel = self._stranger.channel()
+        for body in bodies[:-1]:
+            channel.basic_publish("", self.name, body)
+        channel.confirm_delivery()  # a channel's messages are stored in order
+        channel.basic_publish("", self.name, bodies[-1])
+        channel.close()
+
+    def wait_until_counted(self):
+        """Wait until the server's message count, which lags by up to 5 s, shows an entry."""
+        until(lambda: self.channel.queue_declare(self.name, passive=True).method.message_count > 0)
+
+    @contextmanager
+    def stalled(self):
+        """Suspend the server's process that writes the stream, as a slow disk does."""
+        self._node.eval(f"sys:suspend({self._writer}).")
+        try:
+            yield
+        finally:
+            self._node.eval(f"sys:resume({self._writer}).")
+
+    def wait_until_trimmed(self):
+        """Wait for the deletion of old segments: RabbitMQ 3.10 drops a connection that opens one meanwhile."""
+        self._node.eval(f"[sys:get_state(P, infinity) || P <- [{self._writer}, osiris_retention]], ok.")
+
+    @property
+    def _writer(self):
+        name = f'rabbit_misc:r(<<"/">>, queue, <<"{self.name}">>)'
+        return f"amqqueue:get_pid(element(2, rabbit_amqqueue:lookup({name})))"
+
+    def run(self, work: Callable[[Connection], Coroutine[Any, Any, _T]]) -> _T:
+        """Run on the I/O thread."""
+        return self.link.run(work, TIMEOUT, "testing")
+
+    def end(self) -> int:
+        """Return where it ends."""
+        return self.run(lambda connection: end_of(connection, self.name))
+
+    def read(self, start: int | str = "first") -> list[tuple[int, bytes]]:
+        """Return all that is there from some place on."""
+        got: Batch = []
+
+        async def read(connection: Connection) -> None:
+            end = await end_of(connection, self.name)
+            reader = await StreamReader.open(connection, self.name, start=start, on_batch=got.extend)
+            await reader.reach(end)
+            await reader.close()
+
+        self.run(read)
+        return got
+
+    def close(self) -> None:
+        """Delete it."""
+        self.link.close()
+        self.channel.queue_delete(self.name)
+        self._stranger.close()
+
+
+@pytest.fixture
+def stream(rabbit_node: Node) -> Iterator[Stream]:
+    """An empty stream."""
+    with closing(Stream(rabbit_node)) as made:
+        made.make()
+        yield made
+
+
+def test_an_empty_stream_has_its_end_at_once(stream: Stream) -> None:
+    assert stream.end() == 0
+    assert stream.read() == []
+
+
+def test_all_is_read_in_order_and_the_end_is_that_of_the_moment(stream: Stream) -> None:
+    bodies = [b"%d" % number for number in range(5000)]
+
+    stream.write(*bodies)
+
+    assert stream.end() == len(bodies)
+    got = stream.read()
+    assert [offset for offset, _ in got] == list(range(len(bodies)))
+    assert sorted(body for _, body in got) == sorted(bodies)
+    assert [offset for offset, _ in stream.read(4990)] == list(range(4990, 5000))
+
+
+@pytest.mark.parametrize("size", [0, 1, 131_063, 131_064, 131_065, 600_000])
+def test_a_body_comes_whole_however_long_it_is(stream: Stream, size: int) -> None:
+    body = secrets.token_bytes(size)
+
+    stream.write(body, b"next")
+
+    assert stream.read() == [(0, body), (1, b"next")]
+
+
+def test_a_reader_goes_on_live_while_other_channels_of_its_connection_work(stream: Stream) -> None:
+    got: Batch = []
+    stream.write(b"first")
+
+    async def begin(connection: Connection) -> StreamReader:
+        return await StreamReader.open(connection, stream.name, start="first", on_batch=got.extend)
+
+    async def work(connection: Connection) -> tuple[int, bytes]:
+        channel = await Channel.open(connection)
+        queue = (await channel.call(channel.raw.queue_declare, queue="", exclusive=True)).queue
+        channel.raw.basic_publish("", queue, b"for the other channel")
+        while (message := await channel.get(queue)) is None:
+            await asyncio.sleep(0.01)
+        await channel.close()
+        return 0, message[2]
+
+    reader = stream.run(begin)
+    for number in range(5):
+        stream.write(b"%d" % number * 1000)
+        assert stream.run(work) == (0, b"for the other channel")
+
+    until(lambda: len(got) == 6)
+    assert [offset for offset, _ in got] == list(range(6))
+    stream.run(lambda _: reader.close())
+
+
+def test_reading_begins_where_the_server_still_has_entries_and_says_what_it_missed(rabbit_node: Node) -> None:
+    with closing(Stream(rabbit_node)) as stream:
+        stream.make(**{"x-max-length-bytes": 2 * SMALL_SEGMENT, "x-stream-max-segment-size-bytes": SMALL_SEGMENT})
+        for _ in range(12):
+            stream.write(*[b"x" * 500] * 100)
+        stream.wait_until_trimmed()
+
+        def first() -> int:
+            return stream.run(lambda connection: offset_at(connection, stream.name, "first")) or 0
+
+        until(lambda: first() > 100)
+        end, got = stream.end(), list[tuple[int, bytes]]()
+
+        async def read(connection: Connection) -> int:
+            reader = await StreamReader.open(connection, stream.name, start=50, on_batch=got.extend)
+            await reader.reach(end)
+            await reader.close()
+            return reader.missed
+
+        missed = stream.run(read)
+
+    assert got[-1][0] == end - 1
+    assert len(got) < 1200 <= end
+    assert missed == got[0][0] - 50 > 0
+
+
+def test_a_stream_whose_writer_is_busy_is_not_taken_for_empty(stream):
+    stream.write(b"one", b"two")
+    stream.wait_until_counted()
+
+    with stream.stalled():
+        answers = [
+            stream.link.begin(lambda connection: end_of(connection, stream.name)),
+            stream.link.begin(lambda connection: offset_at(connection, stream.name, "first")),
+            stream.link.begin(lambda connection: offset_at(connection, stream.name, "3600s")),
+        ]
+        concurrent.futures.wait(answers, timeout=0.5)
+
+    assert [answer.result(TIMEOUT) for answer in answers] == [2, 0, 0]
+
+
+@pytest.fixture
+def miscounted(stream, monkeypatch):
+    """An empty stream that is counted like one with only a hidden entry left."""
+    monkeypatch.setattr("dibs.brokers.rabbitmq.amqp.channel.Channel.count", AsyncMock(return_value=1))
+    return stream
+
+
+def test_a_counted_entry_that_never_arrives_is_not_awaited_for_ever(miscounted, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.rabbitmq.ledger.reader._COUNTED_WITHIN", 0.1)
+
+    assert miscounted.end() == 0
+
+
+def test_a_question_that_times_out_leaves_no_channel_open(miscounted):
+    async def count_channels(connection):
+        return len(connection._channels)
+
+    with pytest.raises(BrokerError, match="did not answer"):
+        miscounted.link.run(lambda connection: offset_at(connection, miscounted.name, "first"), 0.5, "testing")
+
+    until(lambda: miscounted.run(count_channels) == 0, within=10.0)
+
+
+def test_a_stream_can_be_asked_while_the_server_starts_new_segments(rabbit_node):
+    body, ends, firsts = b"x" * 2000, [], []
+    with closing(Stream(rabbit_node)) as stream:
+        stream.make(**{"x-stream-max-segment-size-bytes": len(body) // 2})
+        stream.write(body)
+        stream.wait_until_counted()
+
+        for _ in range(50):
+            stream.channel.basic_publish("", stream.name, body)
+            ends.append(stream.end())
+            stream.channel.basic_publish("", stream.name, body)
+            firsts.append(stream.run(lambda connection: offset_at(connection, stream.name, "first")))
+
+    assert 0 < ends[0] < ends[-1]
+    assert ends == sorted(ends)
+    assert set(firsts) == {0}
+
+
+def test_what_was_said_before_a_time_is_passed_over(stream: Stream) -> None:
+    stream.write(b"old")
+
+    assert stream.run(lambda connection: offset_at(connection, stream.name, "3600s")) == 0
+    until(lambda: stream.run(lambda connection: offset_at(connection, stream.name, "1s")) is None)
+    found = None
+    while found is None:  # on a busy machine, the new entry too may be a second old when it is read
+        newest = stream.end()
+        stream.write(b"new")
+        found = stream.run(lambda connection: offset_at(connection, stream.name, "1s"))
+    assert found == newest
+
+
+def test_a_stream_that_is_deleted_under_its_reader_ends_it(stream: Stream) -> None:
+    ended: list[BaseException] = []
+
+    async def begin(connection: Connection) -> StreamReader:
+        return await StreamReader.open(
+            connection, stream.name, start="first", on_batch=lambda _: None, on_closed=ended.append
+        )
+
+    reader = stream.run(begin)
+
+    stream.channel.queue_delete(stream.name)
+
+    until(lambda: len(ended) == 1)
+    assert not reader.is_open
+
+
+def test_a_stream_that_does_not_exist_is_an_error_and_costs_others_nothing(stream: Stream) -> None:
+    stream.write(b"here")
+
+    with pytest.raises(BrokerError, match="no such queue"):
+        stream.run(lambda connection: end_of(connection, "no such stream"))
+
+    assert stream.read() == [(0, b"here")]

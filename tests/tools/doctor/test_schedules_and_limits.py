@@ -1,0 +1,74 @@
+"""Findings about schedules, unique jobs and limits."""
+
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+
+from dibs.brokers.gate import GateReport, Group, make_report
+from dibs.model.keys import Keys
+from dibs.tools.doctor.limits import check_gate
+from tests.cli.test_limits import block, open_app
+from tests.conformance.gated import Shop
+from tests.dashboard.scenes import snapshot
+from tests.support.stored_schedules import FUTURE, PAST, record, store, store_each_status
+from tests.support.waiting import until
+from tests.tools.doctor.looking import found, look
+
+NEW = replace(snapshot("new:1"), queues=["default"])
+OLD = replace(snapshot("old:1"), version="0.1.0")
+
+
+def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_world):
+    with open_app(shared_world) as app:
+        store_each_status(app)
+        store(app, record("delayed", due=PAST, delay=FUTURE), *(record(f"user-{n}", due=PAST) for n in range(30)))
+
+        scene = look(app.url, namespace=app.namespace)
+
+    overdue, beside_workers = found(scene)["schedule-overdue"], found(replace(scene, workers=[OLD, NEW]))
+    assert overdue.what.startswith("31 schedules of queue 'mail' overdue since Wed 2020-01-01 03:00:00 CET: 'late', ")
+    assert overdue.what.endswith(" and 21 more.")
+    assert (overdue.severity, overdue.mend) == ("problem", "dibs worker module:app -q mail")
+    assert found(scene)["schedule-failing"].mend == "dibs schedules show broken"
+    assert found(scene)["schedule-asleep"].what == "1 schedule will not tick: 'shop.digest'."
+    assert "logs" in beside_workers["schedule-overdue"].mend
+    assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
+
+
+def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
+    def is_seen():
+        shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
+        scenes.append(scene := look(app.url, app.declared(), namespace=app.namespace))
+        return scene.workers and scene.gate.blocked and waiter.id in {job.id for job in scene.waiting}
+
+    scenes = []
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
+    with open_app(shared_world) as app, closing(Shop(app)) as shop:
+        app.broker.gate.override("api", 1)
+        _, waiter = block(shop, shop.limited, 7)
+
+        until(is_seen)
+
+    assert scenes[-1].stuck == []
+    assert found(scenes[-1])["limit-set-by-hand"].mend == "dibs limits reset api"
+
+
+@pytest.mark.parametrize(
+    ("report", "workers", "expected"),
+    [
+        (GateReport(limits=[]), [OLD], {}),
+        (GateReport(limits=[], unread=5), [NEW], {}),
+        (GateReport(limits=[], unread=5), None, {}),
+        (GateReport(limits=[], unread=5), [OLD], {"limits-unread": "warning", "workers-too-old": "problem"}),
+        (GateReport(limits=[], unread=5, is_full=True), [NEW], {"limits-full": "problem"}),
+        (make_report([], {"api": 2}, {}), [OLD, NEW], {"workers-too-old": "warning"}),
+        (
+            make_report([Group(Keys(limit="api", is_late=True), "sync", "default", "ready", "1")], {}, {}),
+            [NEW],
+            {"producers-too-old": "warning"},
+        ),
+    ],
+)
+def test_capacity_and_old_versions_are_reported_only_where_they_matter(report, workers, expected):
+    assert {each.name: each.severity for each in check_gate(report, workers)} == expected
