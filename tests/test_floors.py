@@ -23,6 +23,7 @@ FLOORS = {
     "dibs.schedules": 0,
     "dibs.functions": 1,
     "dibs.ledger": 1,
+    "dibs.brokers.tables": 1,
     "dibs.brokers.contract": 1,
     "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,
@@ -38,20 +39,15 @@ FLOORS = {
     "dibs.client": 3,
     "dibs.task": 3,
     "dibs.execution": 4,
-    "dibs.tools.move": 4,
     "dibs.embedded": 4,
     "dibs.app": 5,
     "dibs.otel": 6,
     "dibs.sentry": 6,
     "dibs.worker": 6,
-    "dibs.tools.harness": 6,
     "dibs.testing": 6,
     "dibs.pytest_plugin": 7,
     "dibs.dashboard": 7,
-    "dibs.tools.demo": 7,
-    "dibs.tools.top": 7,
-    "dibs.tools.chaos": 7,
-    "dibs.tools.doctor": 7,
+    "dibs.tools": 7,
     "dibs.cli": 8,
     "dibs.__main__": 8,
     "dibs": 8,
@@ -73,7 +69,7 @@ DRIVERS = {
         "dibs.brokers.sqlite",
         "dibs.brokers.rabbitmq.ledger",
         "dibs.brokers.rabbitmq.gate",
-        "dibs.ledger",
+        "dibs.brokers.tables",
         "dibs.testing.transactions",
     ),
 }
@@ -174,6 +170,25 @@ def test_brokers_do_not_know_each_other() -> None:
     ]
 
     assert not wrong, "\n".join(map(str, wrong))
+
+
+def test_the_supervisor_and_the_executor_do_not_import_each_other() -> None:
+    supervisor, executor = "dibs.worker.supervisor", "dibs.worker.executor"
+    #: What each may not import. The modules that they share import neither, except the two entry points.
+    sides = {
+        supervisor: executor,
+        "dibs.worker.embedded": executor,
+        executor: supervisor,
+        "dibs.worker.main": supervisor,
+    }
+
+    def is_wrong(found):
+        own = [other for side, other in sides.items() if belongs_to(found.importer, side)]
+        return any(belongs_to(found.imported, other) for other in own or (supervisor, executor))
+
+    inside = [found for found in inner_imports() if belongs_to(found.importer, "dibs.worker")]
+
+    assert [str(found) for found in inside if is_wrong(found)] == []
 
 
 def test_imports_go_down_inside_the_rabbitmq_broker() -> None:

@@ -83,7 +83,7 @@ def test_an_unknown_task_is_told_with_those_that_there_are(app: Dibs) -> None:
 
     app.task(plain)
 
-    with pytest.raises(UnknownTask, match=r"tests\.unit\.test_task\.plain"):
+    with pytest.raises(UnknownTask, match=r"tests\.app\.test_task\.plain"):
         app.get_task("nosuch")
 
 

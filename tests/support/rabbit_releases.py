@@ -10,7 +10,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-_RELEASES = Path(__file__).resolve().parents[1] / ".releases"
+_RELEASES = Path(__file__).resolve().parents[2] / ".releases"
 
 
 @dataclass(frozen=True)

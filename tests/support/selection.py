@@ -25,7 +25,9 @@ def pytest_collection_modifyitems(config, items):
         items[:] = [item for item in items if not {"rabbitmq", "slow"} & {mark.name for mark in item.iter_markers()}]
     yield
     # The order stays random within both groups. With the long files first, all processes finish together.
-    items.sort(key=lambda item: item.path.parent.name not in _NOT_QUICK and "rabbitmq" not in item.path.name)
+    items.sort(
+        key=lambda item: item.path.parent.name not in _NOT_QUICK and "rabbitmq" not in item.nodeid.partition("::")[0]
+    )
 
 
 def _needs_rabbitmq(item):

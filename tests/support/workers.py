@@ -11,7 +11,7 @@ from types import TracebackType
 
 from tests.support.waiting import until
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 class Worker:

@@ -66,7 +66,7 @@ class Process:
             stdout=subprocess.PIPE,
             stdin=subprocess.PIPE,
             text=True,
-            cwd=Path(__file__).parents[1],
+            cwd=Path(__file__).parents[2],
         )
         self.pid = self._process.pid
 

@@ -1,5 +1,4 @@
 """The ledger: the record of what happened to each job.
 
-`life.py`, `snapshot.py` and `statistics.py` have its values, and `ledger.py` its protocol. The other modules work on
-the tables of `schema.py`, which the SQLite broker and the local index of RabbitMQ's ledger both use.
+`ledger.py` has its protocol, and the other modules have its values. Its SQL is in `dibs.brokers.tables`.
 """

@@ -18,7 +18,8 @@ from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 
-#: From the supervisor, behind a `CancelRuns`: there is something to read. Where nobody waits for it, it is ignored, so
+#: From the supervisor, behind a `CancelRuns`: there is something to read. Where nobody waits for it, it is ignored,
+#: so
 #: a stray one harms nothing.
 WAKING = signal.SIGURG
 _LENGTH = struct.Struct(">I")

@@ -56,7 +56,7 @@ def wait_as_nobody(world: SqliteWorld, *, is_closed: bool = False) -> str:
     """Return what came of a job, and the place on the board of the process that waited for it."""
     script = _WAIT.format(nobody=NOBODY, url=world.url, is_closed=is_closed)
     ran = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[2]
+        [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[3]
     )
     assert ran.returncode == 0, ran.stderr
     return ran.stdout.strip()

@@ -143,7 +143,7 @@ def test_read_only_is_said_so(target: str) -> None:
         )
 
         done = subprocess.run(
-            [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[2]
+            [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[3]
         )
 
     assert "StoreUnusable" in done.stderr.splitlines()[-1]
@@ -165,7 +165,7 @@ def test_a_directory_that_may_not_be_entered_is_said_so() -> None:
         Path(directory).chmod(0o755)
 
         done = subprocess.run(
-            [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[2]
+            [sys.executable, "-c", script], capture_output=True, text=True, check=False, cwd=Path(__file__).parents[3]
         )
 
     assert "Permission denied" in done.stdout

@@ -108,7 +108,7 @@ def test_a_database_may_stand_in_a_folder_whose_name_is_no_text(tmp_path: Path) 
 def test_an_older_schema_is_told_and_not_migrated(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     with closing(sqlite3.connect(path)) as connection:
-        connection.executescript((Path(__file__).parents[1] / "unit" / "sqlite_version_1.sql").read_text())
+        connection.executescript((Path(__file__).parents[2] / "brokers/sqlite/sqlite_version_1.sql").read_text())
         connection.execute("PRAGMA journal_mode = WAL")
     path.with_name("old.db-run").mkdir()
 

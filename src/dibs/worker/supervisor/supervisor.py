@@ -109,10 +109,7 @@ class Supervisor:
         self._serving: AbstractContextManager[None] = nullcontext()
         self._listening = ExitStack()
         if options.metrics:
-            from dibs.worker.supervisor import (
-                health,  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
-                probes,  # noqa: PLC0415 -- an HTTP server is 4 MB where nobody asks
-            )
+            from dibs.worker.supervisor import health, probes  # noqa: PLC0415 -- an HTTP server takes 4 MB
 
             self._health = health.Health(self._client, self._snapshots, self._shutdown)
             self._serving = probes.serving(options.metrics, self._health)

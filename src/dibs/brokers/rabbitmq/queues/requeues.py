@@ -1,6 +1,7 @@
 """Separates the returns of a message that mean a worker's death from those that dibs caused itself.
 
-Before RabbitMQ 4.3 a quorum queue counts both alike. A high count makes a job a suspect (`dibs.worker.supervisor.crashes`), and
+Before RabbitMQ 4.3 a quorum queue counts both alike. A high count makes a job a suspect
+(`dibs.worker.supervisor.crashes`), and
 at the queue's delivery limit the server drops it. So a consumer subtracts its own returns, and no consumer requeues a
 message beyond `_REQUEUES`: it publishes a copy instead, whose count starts at 0.
 """
