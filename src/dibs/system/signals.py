@@ -1,0 +1,46 @@
+"""The signals that not every system has, named by their purpose. SIGINT and SIGTERM exist everywhere."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+#: Interrupts a blocking call. A process without a handler ignores it, so a stray one is harmless.
+WAKING = signal.SIGURG
+#: The terminal has closed.
+HANG_UP = signal.SIGHUP
+#: A child has exited.
+CHILD_EXIT = signal.SIGCHLD
+#: The operator asks for one executor more, or one fewer.
+GROW, SHRINK = signal.SIGTTIN, signal.SIGTTOU
+#: Ends a process at once, and cannot be handled.
+KILL = signal.SIGKILL
+
+
+def wake_thread(thread: int) -> None:
+    """Send `WAKING` to a thread of this process, which interrupts its blocking call."""
+    signal.pthread_kill(thread, WAKING)
+
+
+def signal_self(number: int) -> None:
+    """Send a signal to this process, from any thread. Its handler runs on the main thread."""
+    os.kill(os.getpid(), number)
+
+
+@contextmanager
+def blocked(number: int) -> Iterator[None]:
+    """Block a signal for the calling thread inside the block."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def reset_inherited() -> None:
+    """Unblock all signals, and give the stop signals their defaults. A program inherits blocked and ignored ones."""
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    for number in (HANG_UP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_DFL)
