@@ -1,20 +1,20 @@
-"""The storage edge: what a broker is, as two protocols. `tests/conformance/` is their meaning.
+"""The contract for brokers: the protocols `Broker` and `Consumer`. `tests/conformance/` holds it.
 
     enqueue                    receive                 settle
        │      ┌──────────────┐          ┌─────────┐
        └─────►│    ready     ├─────────►│ running ├── Done ───────► done (in the ledger, for its `keep`)
-       │      └─▲─────────▲──┘          └─┬──┬──┬─┴── Cancelled ──► cancelled (so does a waiting one, by `cancel`)
+       │      └─▲─────────▲──┘          └─┬──┬──┬─┴── Cancelled ──► cancelled (also a waiting job, by `cancel`)
        │        │ due     └── Released ───┘  │  └── Dead ──► dead ── replay ──► ready, attempt 1
        │      ┌─┴───────┐                    │
        └─────►│ delayed │◄───── RetryIn ─────┘
               └─────────┘
 
-A broker stores and hands out; it decides nothing: backoff, attempts, limits and unknown tasks are decided
-above. Everything comes in batches and as values. What brokers differ in stands in `Capabilities`; no code
-above this line asks which broker it has.
+A broker only stores and delivers messages. The layers above it decide on backoff, attempts, limits and unknown
+tasks. Data is passed in batches and as values. `Capabilities` describes how brokers differ, so no code above this
+layer tests which broker it has.
 
-What is not promised: an order among jobs beyond "roughly first in, first out per priority", and exactly one
-run (see "at least once" in the docs).
+A broker does not promise any order of jobs beyond "roughly first in, first out per priority". It does not promise
+that a job runs exactly once (see "at least once" in the docs).
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ if TYPE_CHECKING:
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
 
-#: What can be purged.
+#: The states that can be purged.
 PurgeState = Literal["ready", "delayed"]
 
-#: What a broker can say of a job that it is asked to cancel. "cancelled": it waited, and is cancelled. "requested":
-#: the request is stored; a worker carries it out, should the job not be over before. "over": it is done, dead or
-#: cancelled already. "unknown": there is no such job.
+#: A broker's answer to a request to cancel a job. "cancelled": the job was waiting and is now cancelled.
+#: "requested": the request is stored, and a worker will carry it out unless the job ends first. "over": the job is
+#: already done, dead or cancelled. "unknown": there is no such job.
 CancelAnswer = Literal["cancelled", "requested", "over", "unknown"]
 
 #: For each call of a unique task that got no job of its own, the id of the job that does its work. None if there is
@@ -61,39 +61,39 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
 
     #: What this is, with its version: "SQLite 3.40.1", "RabbitMQ 3.10.8".
     server: str
-    #: What is handed over survives the process (and, told apart nowhere, the machine).
+    #: Enqueued jobs survive a crash of the process or of the machine; dibs does not distinguish the two.
     is_durable: bool
-    #: Other processes can reach it.
+    #: Other processes can use the same broker.
     is_shared: bool
-    #: How many levels of the ten priorities are told apart.
+    #: How many levels the broker distinguishes among the ten priorities.
     priorities: int
     #: Delays are rounded up to a multiple of this, in seconds.
     delay_step: float
-    #: Outcome and removal are one transaction; else a crash between them runs a job again.
+    #: One transaction stores the outcome and removes the message. If False, a crash in between runs the job again.
     has_atomic_settle: bool
     #: Deliveries arrive in the background, so an empty `receive` does not prove that the queues are empty.
     pushes_deliveries: bool
     #: A second job with the same id is refused with `JobExists`.
     refuses_duplicates: bool
-    #: `Delivery.returns` counts the deaths of workers and nothing else.
+    #: `Delivery.returns` counts only the deaths of workers.
     counts_deaths: bool
-    #: `QueueInfo.running` and `.delayed` are numbers, and purging the delayed works.
+    #: `QueueInfo.running` and `.delayed` are numbers, and delayed messages can be purged.
     counts_held: bool
-    #: `Broker.queues` finds all of them by itself; else they must be named.
+    #: `Broker.queues` finds all queues. If False, the caller must name them.
     lists_queues: bool
-    #: What became of a job can be asked (`Broker.ledger`); else that raises `LedgerUnavailable`.
+    #: `Broker.ledger` is available. If False, it raises `LedgerUnavailable`.
     has_ledger: bool
-    #: `cancel` and the states that the ledger tells are those of this moment; else they follow within moments.
+    #: `cancel` and the ledger report a job's current state. If False, they lag slightly behind.
     is_ledger_exact: bool
-    #: Largest body in bytes.
+    #: The maximum size of a body, in bytes.
     body_bytes: int
 
 
 class Queue(msgspec.Struct, frozen=True, kw_only=True):
-    """How a queue is to be made, should it not exist yet."""
+    """The settings with which a queue is created if it does not exist."""
 
     name: str
-    #: "quorum": replicated, for dibs' own jobs. "classic": as strangers declare theirs (durable, no arguments).
+    #: "quorum": replicated, for dibs' own jobs. "classic": as other programs declare theirs (durable, no arguments).
     #: "plain-quorum": a quorum queue without dibs' delivery limit, as the official tutorials declare it.
     #: Brokers other than RabbitMQ have one type and ignore it.
     type: Literal["quorum", "plain-quorum", "classic"] = "quorum"
@@ -114,19 +114,19 @@ class QueueInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def attended(queues: Iterable[QueueInfo], workers: Collection[WorkerInfo]) -> list[QueueInfo]:
-    """Return them with their workers for consumers, where there are any; else with those that the broker counts.
+    """Return the queues with `consumers` set to their number of workers. Without workers, the broker's count stays.
 
-    RabbitMQ counts several subscriptions of one worker, and none of one that is busy and has given up its own.
+    RabbitMQ counts several subscriptions for one worker, and none for a busy worker that has unsubscribed.
     """
     serving = Counter(queue for worker in workers if not worker.is_ending for queue in worker.queues)
     return [msgspec.structs.replace(info, consumers=serving[info.name] or info.consumers) for info in queues]
 
 
 def are_drained(queues: Iterable[QueueInfo], names: Collection[str]) -> bool:
-    """Tell whether nothing is ready in those of these queues that have such a name and are not paused.
+    """Return True if the named queues have no ready messages. Paused queues, which deliver nothing, are ignored.
 
-    A queue that counts no consumer can't say that it is empty to one who receives from it: after a restart RabbitMQ
-    is still bringing it up. From a paused one nobody receives there.
+    The caller consumes from these queues, so a queue that reports no consumer does not count as empty: RabbitMQ is
+    still recovering it after a restart.
     """
     return not any(info.ready or not info.consumers for info in queues if info.name in names and not info.is_paused)
 
@@ -134,7 +134,7 @@ def are_drained(queues: Iterable[QueueInfo], names: Collection[str]) -> bool:
 class DrainCheck:
     """Asks whether queues are drained without blocking the caller, who must keep receiving meanwhile.
 
-    Counting many queues on a distant server takes long, and RabbitMQ deliveries that are not received go back.
+    Counting many queues on a distant server is slow, and RabbitMQ deliveries that are not received are requeued.
     """
 
     def __init__(self, broker: Broker, names: Collection[str]) -> None:
@@ -172,7 +172,7 @@ class DrainCheck:
 
 
 def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
-    """Return these names; where there are none and the broker can't list its queues, those that its ledger knows."""
+    """Return `names`. If it is empty and the broker cannot list its queues, return the queues in its ledger."""
     known = frozenset(names)
     if known or broker.capabilities.lists_queues:
         return known
@@ -183,31 +183,31 @@ def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
 
 
 class Broker(Protocol):
-    """Keeps the queues. May be shared between threads; a forked child gets connections of its own."""
+    """Stores the queues. Thread-safe; a forked child opens its own connections."""
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this broker can do. Connects, should that be needed to know."""
+        """What this broker can do. Connects if that is necessary to find out."""
         ...
 
     @property
     def location(self) -> str:
-        """Where it is, for people: absolute path or URL with the password masked."""
+        """The broker's location, for display: an absolute path, or a URL with the password masked."""
         ...
 
     def declare(self, queues: Sequence[Queue]) -> None:
-        """Make these queues, where they don't exist. An existing one is used as it is."""
+        """Create the missing queues. An existing queue is used unchanged."""
         ...
 
     def send(self, messages: Sequence[Message]) -> Merged:
-        """Hand messages over: when this returns, all of them are stored for good (P1).
+        """Enqueue messages. When this returns, all of them are stored durably (P1 in `tests/GUARANTEES.md`).
 
-        A message with `due` in the future is delayed until then. Queues that do not exist are made.
+        A message with `due` in the future is delayed until then. Missing queues are created.
 
         Raises:
-            BrokerUnavailable, BrokerBusy, MessageTooLarge, AccessRefused, StoreUnusable: nothing was stored;
-                where that is true for a part only, it is `HandoverUncertain`.
-            JobExists: an id is taken (where `refuses_duplicates`); nothing was stored.
+            BrokerUnavailable, BrokerBusy, MessageTooLarge, AccessRefused, StoreUnusable: nothing was stored.
+                If only some of the messages fail, the error is `HandoverUncertain`.
+            JobExists: an id is already in use (only with `refuses_duplicates`); nothing was stored.
             HandoverUncertain: names the ids that may or may not be stored.
         """
         ...
@@ -217,19 +217,19 @@ class Broker(Protocol):
         ...
 
     def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:
-        """Begin to receive from these queues, which are made where they do not exist.
+        """Start consuming from these queues. Missing queues are created.
 
         Args:
-            queues: names; earlier ones have no precedence.
-            limit: the most deliveries that the owner will hold at once (its slots).
+            queues: the queues' names. Their order gives no precedence.
+            limit: the maximum number of deliveries that the consumer's owner will hold at a time (its slots).
         """
         ...
 
     def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
-        """Return all queues that this broker knows of, by name.
+        """Return all queues that this broker knows, sorted by name.
 
         Args:
-            names: to be looked for too, where the broker can't find them by itself (`Capabilities.lists_queues`).
+            names: further queues to look for, if the broker cannot list its queues (`Capabilities.lists_queues`).
         """
         ...
 
@@ -242,19 +242,19 @@ class Broker(Protocol):
     def each_dead(
         self, queue: str, selection: Selection = EVERY, *, after: str | None = None
     ) -> Generator[DeadLetter]:
-        """Yield the dead letters of `queue` that are meant, oldest first, and disturb none of them.
+        """Yield the selected dead letters of `queue`, oldest first, without changing them.
 
-        Holds a few of them in memory at a time, however many there are. Close it, or run it to its end: where
-        looking takes them out of others' sight (RabbitMQ), they are given back then.
+        Only a few letters are in memory at a time. Close the generator or exhaust it: on RabbitMQ, the letters that
+        it has read are hidden from other readers until then.
 
         Args:
-            queue: whose dead letters.
-            selection: which ones.
-            after: begin behind the letter with this job id; at the oldest one, should it not be there any more.
+            queue: the queue that the dead letters belong to.
+            selection: the letters to yield.
+            after: start after the letter with this job id, or at the oldest letter if that one is gone.
 
         Raises:
             UnknownQueue: there is no such queue.
-            BrokerBusy: somebody else was going through them all the time (RabbitMQ).
+            BrokerBusy: another client was reading the dead letters for the whole wait (RabbitMQ).
         """
         ...
 
@@ -263,54 +263,54 @@ class Broker(Protocol):
         ...
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
-        """Put the dead letters that are meant back into `queue`: same id, attempt 1. Returns how many.
+        """Requeue the selected dead letters in `queue`, with the same id and as attempt 1. Return their number.
 
-        A job that dies again meanwhile stays dead. A crash in between leaves each of them ready, dead or, where
-        `has_atomic_settle` is not given, both.
+        A job that dies again during the replay stays dead. A crash during the replay leaves each job ready or dead.
+        Without `has_atomic_settle`, a job may then be both.
         """
         ...
 
     def drop(self, queue: str, selection: Selection) -> int:
-        """Delete the dead letters that are meant, for good. Returns how many."""
+        """Delete the selected dead letters permanently. Return their number."""
         ...
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
-        """Delete all messages of `queue` in that state, never what is running. Returns how many.
+        """Delete all messages of `queue` in that state, and return their number. Running jobs are never deleted.
 
         Raises:
             UnknownQueue: there is no such queue.
-            UsageError: this broker can't purge that state (see `counts_held`).
+            UsageError: this broker cannot purge that state (see `counts_held`).
         """
         ...
 
     def pause(self, queue: str) -> None:
-        """Have no worker take a job of this queue any more, until `resume`.
+        """Stop all workers from taking jobs of this queue, until `resume`.
 
-        What they have taken goes on: what runs, and while jobs are short some 20 ms of work ahead. On RabbitMQ the
-        workers hear of a pause moments after this returns.
+        Jobs that workers have already taken continue: running jobs and, while jobs are short, about 20 ms of
+        prefetched work. On RabbitMQ, workers learn of the pause shortly after this returns.
 
-        Stored for good: it outlives workers and the broker. A queue that does not exist yet may be paused.
+        The pause is durable: it survives restarts of workers and of the broker. The queue need not exist yet.
         """
         ...
 
     def resume(self, queue: str) -> None:
-        """End a pause. Does nothing where there is none."""
+        """Resume a paused queue. Does nothing if the queue is not paused."""
         ...
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
-        """Cancel jobs: those that wait at once; those that run are ended by their worker. Stored for good.
+        """Cancel jobs durably. A waiting job is cancelled immediately; a running job is stopped by its worker.
 
-        A cancel that comes too late changes nothing: the first outcome that is recorded counts. A job that is
-        handed over later under the same id is not meant.
+        A cancellation that comes too late changes nothing: the first recorded outcome wins. A job that is enqueued
+        later with the same id is not affected.
         """
         ...
 
     @property
     def ledger(self) -> Ledger:
-        """The record of jobs. Connects to nothing before it is asked.
+        """The record of jobs. It does not connect until the first query.
 
         Raises:
-            LedgerUnavailable: this broker keeps none.
+            LedgerUnavailable: this broker has no ledger.
         """
         ...
 
@@ -332,26 +332,26 @@ class Broker(Protocol):
         ...
 
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
-        """Look at what this broker stands on, and change nothing. What is wrong stands among the facts.
+        """Inspect the broker's storage or server without changing it. Problems are returned among the facts.
 
         Held by `tests/tools/doctor/`.
 
         Args:
-            queues: to be looked at too, where the broker can't find them by itself, each as it is to be made.
-            is_deep: look for as long as it takes.
+            queues: further queues to inspect if the broker cannot list its queues, with their intended settings.
+            is_deep: run all checks, however long they take.
 
         Raises:
-            BrokerError: it can't be reached.
+            BrokerError: the broker is unreachable.
         """
         ...
 
     def close(self) -> None:
-        """Let go of all connections. Safe to call twice."""
+        """Close all connections. Safe to call twice."""
         ...
 
 
 class Consumer(Protocol):
-    """One owner's line to its queues. Used by one thread of one process."""
+    """Receives deliveries from a set of queues. Only its owner uses it: one thread of one process."""
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
         """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.
@@ -365,81 +365,82 @@ class Consumer(Protocol):
         ...
 
     def fileno(self) -> int:
-        """A descriptor that is readable when `receive` has something to do. The owner waits on it always."""
+        """Return a descriptor that is readable when `receive` has work to do. The owner always waits on it."""
         ...
 
     def timeout(self) -> float | None:
-        """Seconds until `receive` should be called though nothing was readable. None: never."""
+        """Return the seconds until `receive` should be called even if `fileno` is not readable. None: never."""
         ...
 
     def receive(self, limit: int) -> list[Delivery]:
-        """Return at most `limit` deliveries, at once; perhaps none.
+        """Return at most `limit` deliveries, possibly none, without blocking.
 
-        Makes `fileno` unreadable until there is news, so the owner calls again whenever a slot falls free.
-        With `limit=0` it only does its housekeeping (a dead worker's jobs go back, say).
+        `fileno` then stays unreadable until something changes, so the owner calls again whenever a slot becomes free.
+        With `limit=0`, this only does housekeeping, such as requeueing the jobs of a dead worker.
 
         Raises:
-            BrokerError: the broker can't be reached in a way that waiting does not mend.
+            BrokerError: the broker is unreachable, and retrying cannot fix that.
         """
         ...
 
     def settle(self, outcomes: Sequence[tuple[Delivery, Outcome]]) -> None:
-        """Record outcomes, all at once, then let go of the deliveries (P2).
+        """Record outcomes in one batch, then acknowledge the deliveries (P2 in `tests/GUARANTEES.md`).
 
-        Returns when they are recorded, or on their way such that a delivery is let go of only behind its record.
-        The outcome of one that is lost may be kept, quietly, until it comes back to this consumer; should it go to
-        another one, it runs again there and nothing is recorded here.
+        Returns when the outcomes are recorded, or are in transit such that each delivery is acknowledged only after
+        its outcome is recorded. The consumer may silently keep the outcome of a lost delivery until that delivery
+        returns to it. If it goes to another consumer, the job runs again there and nothing is recorded here.
 
         The `follow_ups` of a death are enqueued in its transaction, or confirmed before its acknowledgement.
 
         Raises:
-            ReceiptLost: names the deliveries that are not this consumer's any more and can't come back to it, or were
-                settled before; the others are settled.
+            ReceiptLost: names the deliveries that were already settled, or that this consumer has lost and cannot get
+                back. The other deliveries are settled.
         """
         ...
 
     def lost(self) -> Sequence[Delivery]:
-        """Deliveries in the owner's hands that the broker has taken back meanwhile: others may have them by now.
+        """Return the owner's deliveries that the broker has taken back. Other consumers may have them by now.
 
-        Nearly always empty. One that comes back to this very consumer is held again and no longer among them.
-        `fileno` becomes readable when this changes.
+        The result is nearly always empty. A delivery that returns to this consumer is held again and leaves the list.
+        `fileno` becomes readable when the list changes.
         """
         ...
 
     def cancelled(self) -> Sequence[Delivery]:
-        """Deliveries in the owner's hands that somebody has asked to be cancelled. The owner settles them so.
+        """Return the owner's deliveries whose cancellation was requested. The owner settles them as cancelled.
 
-        Nearly always empty. May name what was only just received. `fileno` becomes readable when this changes.
+        The result is nearly always empty. It may include a delivery that was only just received. `fileno` becomes
+        readable when the list changes.
         """
         ...
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Have the ledger show how far running jobs are. The last word counts; what is lost or late is left out.
+        """Record the progress of running jobs in the ledger. The latest note wins; lost or late ones are ignored.
 
-        The owner calls this a few times a second at the most, for all of its jobs together.
+        The owner calls this at most a few times a second, for all of its jobs together.
 
         Raises:
-            BrokerError: it was not stored. Nothing hangs on it.
+            BrokerError: the notes were not stored. Nothing depends on them.
         """
         ...
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Have others see how this worker is. The owner calls it about once a second, while something changes."""
+        """Publish this worker's status. The owner calls this about once a second while the status changes."""
         ...
 
     def keep_open(self) -> Sequence[int]:
-        """Descriptors that every executor holds open while it lives.
+        """Return the descriptors that every executor must hold open for its lifetime.
 
-        While one is open, nobody takes this consumer's deliveries: a leftover of a run may still be at work.
-        Empty where the broker has no such means.
+        While one of them is open, no other consumer takes over this consumer's deliveries, because a process left
+        over from a run may still be working. The result is empty if the broker has no such mechanism.
         """
         ...
 
     def close(self, timeout: Callable[[], float] | None = None) -> None:
-        """Give back what is still held, at no cost to it, and let go. Safe to call twice.
+        """Requeue the deliveries still held, without using an attempt, and disconnect. Safe to call twice.
 
         Args:
-            timeout: is asked now and again for how many more seconds outcomes may be on their way; what is not
-                recorded by then runs again. None: for as long as handing over may take.
+            timeout: called repeatedly for the remaining seconds to wait for pending outcomes. A job whose outcome is
+                not recorded by then runs again. None: wait as long as an enqueue may take.
         """
         ...

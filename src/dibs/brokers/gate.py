@@ -151,7 +151,7 @@ class Group(msgspec.Struct, frozen=True, gc=False):
 
 
 def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides: Mapping[str, int]) -> GateReport:
-    """Sum up all gated jobs. `declared` has the workers' numbers."""
+    """Summarize all gated jobs. `declared` has the limits' numbers that the workers declare."""
     numbers = {**declared, **overrides}
     by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {("limit", name): {} for name in numbers}
     used: Counter[str] = Counter()

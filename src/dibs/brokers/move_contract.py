@@ -1,12 +1,12 @@
-"""The two ends of a move, as protocols, and what travels between them. `tests/crash/test_moving.py` is their meaning.
+"""The contract for the source and the target of a move. `tests/crash/test_moving.py` holds it.
 
     source                                   target
-    take: held, and marked for good ───────► store: on disk, with a proof that it came by this move
-    let_go: gone from here          ◄─────── (only then)
+    take: held, and marked durably  ───────► store: on disk, with a proof that this move stored it
+    let_go: deleted from the source ◄─────── (only then)
                                     ───────► forget: the proof is no longer needed
 
-A mover that dies leaves its last batch marked, or has it go back to where it was. Whoever moves next meets these
-pieces as doubtful, and asks the target for the proof before it sends them.
+If a mover dies, its last batch stays marked or is requeued in the source. The next mover finds these items
+doubtful, and asks the target for the proof before it sends them.
 """
 
 from __future__ import annotations
@@ -19,54 +19,54 @@ import msgspec
 from dibs.model.message import Message, now_ms
 from dibs.outcome import DeadLetter
 
-#: What is carried. Running jobs stay with their worker.
+#: The states of jobs that are moved. Running jobs stay with their worker.
 MoveState = Literal["ready", "delayed", "dead"]
 
 
-#: The most messages of a batch, and about how many bytes it has at the most.
+#: The maximum number of messages in a batch, and its approximate maximum size in bytes.
 BATCH, BATCH_BYTES = 500, 8 * 1024 * 1024
-#: A message over this size is a batch of its own: should the target's own limit be lower than we know, it closes what
-#: it comes by, and leaves others in doubt.
+#: A message over this size is sent in a batch of its own. If the target's size limit is lower than expected, the
+#: target closes the channel, which would leave the other messages of the batch in doubt.
 _LARGE_BYTES = 1024 * 1024
-#: A mark is a time in this many ms, so that it has 38 bits.
+#: A mark is a timestamp in units of this many ms, so that it fits in 38 bits.
 _MARK_MS = 10
 
 
 class MoveItem(msgspec.Struct, frozen=True, kw_only=True):
-    """A message on its way."""
+    """A message that is being moved."""
 
     message: Message
-    #: What is said of it, if it is dead.
+    #: The dead letter, if the job is dead.
     letter: DeadLetter | None = None
-    #: How the source holds it. Made and read there alone.
+    #: The source's handle for the message. Only the source creates and reads it.
     hold: Any
-    #: Names the move that took it first; 0: the source has no marks.
+    #: Identifies the move that first took the message. 0 if the source has no marks.
     mark: int = 0
-    #: It was in somebody's hands before, who may have been a mover: it may be in the target already.
+    #: The message was taken before, possibly by a mover, so it may already be in the target.
     is_doubtful: bool = False
-    #: Its sender gave it no id, so it has another one each time that it is taken.
+    #: The sender gave the message no id, so it gets a new id each time that it is taken.
     is_nameless: bool = False
     #: Why it must stay in the source: `message` lacks something that is stored there.
     flaw: str | None = None
 
     @property
     def id(self) -> str:
-        """The job's."""
+        """The job's id."""
         return self.message.id
 
 
 def new_mark() -> int:
-    """Return what names a move that begins now."""
+    """Return the mark for a move that starts now."""
     return now_ms() // _MARK_MS
 
 
 def began(mark: int) -> float:
-    """Return when the move of this mark began, in seconds since 1970."""
+    """Return when the move with this mark started, in seconds since 1970."""
     return mark * _MARK_MS / 1000
 
 
 def apart(pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
-    """Yield pieces in order, the large ones alone."""
+    """Split items into batches, in order. Each large item gets a batch of its own."""
     batch: list[MoveItem] = []
     for piece in pieces:
         if len(piece.message.body) > _LARGE_BYTES:
@@ -81,40 +81,40 @@ def apart(pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
 
 
 class Arrivals(msgspec.Struct, frozen=True):
-    """What a target knows of doubtful pieces."""
+    """A target's answer about doubtful items."""
 
-    #: Ids of those that are stored there, or were.
+    #: The ids of the items that are or were stored in the target.
     ids: frozenset[str]
-    #: The others are certainly not there; else nobody can tell.
+    #: The other items are certainly not in the target. If False, that is unknown.
     is_sure: bool
 
 
 class MoveSource(Protocol):
-    """Where jobs are taken from. Used by one thread."""
+    """The store that jobs are moved from. Used by one thread."""
 
     @property
     def place(self) -> str:
-        """What `MoveSink.is_at` recognises this very store by, however its URL is spelled."""
+        """An identifier of this store for `MoveSink.is_at`. It does not depend on how the URL is spelled."""
         ...
 
     @property
     def mark(self) -> int:
-        """What this move marks pieces with; 0: it has no marks."""
+        """The mark that this move puts on items. 0 if the source has no marks."""
         ...
 
     def begin(self) -> None:
-        """Keep other movers out until `close`.
+        """Lock out other movers until `close`.
 
         Raises:
-            BrokerBusy: there is one.
+            BrokerBusy: another mover is running.
         """
         ...
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
-        """Return how many messages each queue has to carry, by state; None: can't be counted.
+        """Return the number of messages to move, by queue and state. None means that they cannot be counted.
 
         Args:
-            names: those that are meant; empty: all that can be found.
+            names: the selected queues. If empty, all queues that can be found.
 
         Raises:
             UnknownQueue: one of `names` does not exist.
@@ -122,79 +122,81 @@ class MoveSource(Protocol):
         ...
 
     def running(self, queues: Collection[str]) -> dict[str, int | None]:
-        """Return how many jobs of these queues workers have in hand; None: can't be counted."""
+        """Return the number of jobs that workers hold, by queue. None means that they cannot be counted."""
         ...
 
     def doubtful(self, queues: Collection[str]) -> Generator[list[MoveItem]]:
-        """Yield, in batches, what movers that died had marked. Empty where marks don't outlive them."""
+        """Yield batches of the items that dead movers had marked. Yields nothing if marks end with their mover."""
         ...
 
     def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
-        """Yield batches of what is in that state, out of others' sight, until there is no more, or stragglers only.
+        """Yield batches of the items in that state until none, or only stragglers, remain.
 
-        When it ends or is closed, what was neither let go of nor left in doubt goes back to where it was.
+        Yielded items are hidden from other clients. When the generator ends or is closed, it restores each item that
+        was not passed to `let_go` or `leave_in_doubt`.
         """
         ...
 
     def let_go(self, pieces: Sequence[MoveItem]) -> Collection[str]:
-        """Remove pieces for good: they are stored in the target. Returns ids of those that were cancelled here."""
+        """Delete items that the target has stored. Return the ids of those that were cancelled in the source."""
         ...
 
     def give_back(self, pieces: Sequence[MoveItem]) -> None:
-        """Have pieces that can't be stored in the target be as they were, not before the present walk ends."""
+        """Restore items that the target cannot store, but not before the current iteration ends."""
         ...
 
     def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
-        """Leave pieces to whoever moves next: nobody can tell whether they are stored in the target."""
+        """Leave items to the next mover, because it is unknown whether the target has stored them."""
         ...
 
     def close(self) -> None:
-        """Give everything back that is still held, and let go. Safe to call twice."""
+        """Restore all items that are still held, and release the source. Safe to call twice."""
         ...
 
 
 class MoveSink(Protocol):
-    """Where jobs are brought. Used by one thread."""
+    """The store that jobs are moved to. Used by one thread."""
 
     def is_at(self, place: str) -> bool:
-        """Tell whether this is the store that has this `MoveSource.place`."""
+        """Return True if `place`, a `MoveSource.place`, identifies this store."""
         ...
 
     def begin(self, mark: int) -> None:
-        """Be ready to prove what comes by the move of this mark; 0: there will be no need."""
+        """Prepare to prove which items the move with this mark stores. With 0, no proof is needed."""
         ...
 
     def arrived(self, pieces: Sequence[MoveItem]) -> Arrivals:
-        """Return which of these doubtful pieces are stored here."""
+        """Return which of these doubtful items are stored here."""
         ...
 
     def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
-        """Store pieces as they are: ready, delayed until they are due, or dead. Those that are here already stay.
+        """Store items in their state: ready, delayed until they are due, or dead. Items already here are unchanged.
 
-        Returns why pieces can't be stored here, by id; those are not, and all others are, on disk.
+        Returns the reason for each item that cannot be stored here, by id. All other items are on disk.
 
         Raises:
-            BrokerError: nothing was stored, or `HandoverUncertain`: names those that may be; the others are.
+            BrokerError: nothing was stored, unless the error is `HandoverUncertain`. That error names the items that
+                may or may not be stored; the others are stored.
         """
         ...
 
     def forget(self, pieces: Sequence[MoveItem]) -> None:
-        """Drop the proof that these came: the source has let go of them."""
+        """Delete the proof that these items arrived. The source has deleted them."""
         ...
 
     def close(self) -> None:
-        """Let go."""
+        """Release the target."""
         ...
 
 
 @runtime_checkable
 class Movable(Protocol):
-    """A broker that jobs can be carried from and to."""
+    """A broker that jobs can be moved from and to."""
 
     def source(self) -> MoveSource:
-        """Return it as the source of a move."""
+        """Return this broker as the source of a move."""
         ...
 
     def sink(self) -> MoveSink:
-        """Return it as the target of a move."""
+        """Return this broker as the target of a move."""
         ...

@@ -1,4 +1,4 @@
-"""The life of a job, as the ledger tells it. Values only; times are ms since 1970."""
+"""The values in which the ledger describes a job. Times are ms since 1970."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from dibs.model.message import to_datetime
 from dibs.model.selection import TagFilter
 from dibs.outcome import Run
 
-#: Where a job is in its life.
+#: The state of a job.
 Status = Literal["delayed", "ready", "running", "done", "dead", "cancelled"]
-#: All of them, in the order of a job's life.
+#: All states, in the order of a job's life.
 STATUSES: tuple[Status, ...] = ("delayed", "ready", "running", "done", "dead", "cancelled")
 ENDED: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
 #: Stored in place of a private job's result.
 PRIVATE_NOTE = "The job is private: neither its arguments nor its result are kept."
 
-#: Of a job that is done no longer body is kept, in bytes: a day's jobs lie there. RabbitMQ's ledger has none from the
-#: beginning, as the message itself has it.
+#: The largest body, in bytes, that is kept for a done job: the ledger holds a day's jobs. RabbitMQ's ledger never
+#: stores a larger body, even before the job is done, because the message itself has it.
 BODY_BYTES = 16 * 1024
 
 
 def body_note(size: int) -> str:
-    """Return what whoever looks for a body of so many bytes is told."""
+    """Return the note that is shown in place of a body of `size` bytes."""
     return f"The body has {size} bytes; the ledger keeps at most {BODY_BYTES}."
 
 
@@ -42,11 +42,11 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Note(msgspec.Struct, frozen=True):
-    """What a running job has to say of itself."""
+    """An update from a running job."""
 
-    #: None: nothing new.
+    #: None if unchanged.
     progress: Progress | None = None
-    #: Its last lines of log, all that are to be kept; None: nothing new.
+    #: The job's last log lines: all that the ledger must keep. None if unchanged.
     log: list[str] | None = None
     #: A run that was cut off and has no outcome. It is added to the job's history and costs no attempt.
     interrupted: Run | None = None
@@ -164,9 +164,9 @@ class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ending(msgspec.Struct, frozen=True, kw_only=True):
-    """How a job ended: what whoever waits for it is told."""
+    """How a job ended, as reported to the callers that wait for it."""
 
-    #: "forgotten": it is over, and nothing of it is kept.
+    #: "forgotten": the job has ended, and no record of it is kept.
     status: Literal["done", "dead", "cancelled", "forgotten"]
     result: bytes | None = None
     note: str | None = None
@@ -175,25 +175,25 @@ class Ending(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
-    """Which jobs are meant: those that fit all that is given."""
+    """A filter for jobs. A job must match every field that is set."""
 
     statuses: frozenset[Status] | None = None
     queue: str | None = None
     task: str | None = None
-    #: The dead only.
+    #: Matches dead jobs only.
     reason: str | None = None
-    #: Handed over, begun or ended at this time or later.
+    #: Enqueued, started or ended at this time or later.
     since: int | None = None
     tags: tuple[TagFilter, ...] = ()
     ids: frozenset[str] | None = None
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """How many jobs are not over and not known to run."""
+    """The number of jobs that have not ended and are not known to be running."""
 
     #: By queue and task; the task of a plain message is None.
     counts: dict[tuple[str, str | None], int]
-    #: Counting took too long and was ended.
+    #: Counting timed out, so the counts are incomplete.
     is_cut: bool = False
 
 

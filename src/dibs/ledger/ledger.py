@@ -1,4 +1,4 @@
-"""What a broker's ledger can be asked, as a protocol. `tests/conformance/test_ledger.py` is its meaning."""
+"""The contract for queries to a broker's ledger. `tests/conformance/test_ledger.py` holds it."""
 
 from __future__ import annotations
 
@@ -10,49 +10,49 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
+    from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
 
 class Ledger(Protocol):
-    """The record of jobs. May be shared between threads."""
+    """The record of jobs. Thread-safe."""
 
-    #: Is called now and then while a question first takes in what was recorded (RabbitMQ), with how many records were
-    #: read and how many there are to read.
+    #: Called periodically while a query first loads new records (RabbitMQ), with the number of records read and the
+    #: number to read.
     on_progress: Callable[[int, int], None] | None
 
     @property
     def missed(self) -> int:
-        """How many entries went before they were taken in here (RabbitMQ): what they said is missing."""
+        """The number of entries that were deleted before they were loaded (RabbitMQ). Their data is missing."""
         ...
 
     def refresh(self) -> None:
-        """Take in what has been recorded until now, where that takes time (RabbitMQ); the questions below do so too.
+        """Load all records written so far, if that takes time (RabbitMQ). The queries below also do this.
 
         Raises:
-            LedgerUnavailable: it can't be read.
+            LedgerUnavailable: the ledger cannot be read.
         """
         ...
 
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        """Return all that is known of a job; None: nobody knows it, or it is over and forgotten."""
+        """Return a job's full record. None if the job is unknown, or has ended and its record is gone."""
         ...
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        """Return the known jobs among these, in one read: as `job` does if they have ended, else as in a list."""
+        """Return the known jobs among `ids`, in one read. Ended jobs are as from `job`, the others as in a list."""
         ...
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
-        """Return a page of the jobs that are meant, newest first. Takes a bounded time however many there are.
+        """Return a page of the selected jobs, newest first. Takes a bounded time for any number of jobs.
 
         Args:
-            selection: which ones.
-            limit: how many at the most.
-            after: `next` of the page before.
+            selection: the jobs to list.
+            limit: the maximum number of jobs.
+            after: `next` of the previous page.
         """
         ...
 
     def queues(self) -> frozenset[str]:
-        """Return the names of the queues that it has heard of."""
+        """Return the names of the queues that the ledger knows."""
         ...
 
     def tasks(self) -> frozenset[str]:
@@ -67,39 +67,39 @@ class Ledger(Protocol):
         ...
 
     def backlog(self) -> Backlog:
-        """Return how many jobs are ready or delayed, by queue and task. Takes some seconds at the most.
+        """Return the number of ready or delayed jobs, by queue and task. Takes a few seconds at most.
 
-        Workers are not asked, so on RabbitMQ those that run are among them.
+        Workers are not asked, so on RabbitMQ the counts include running jobs.
         """
         ...
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
-        """Return a future of how the job ends. Whoever waits is woken; a thousand futures cost one subscription.
+        """Return a future for the job's ending. Waiters are notified; a thousand futures share one subscription.
 
-        Its result is None where nobody knows the job. Cancel it to wait no more.
+        The future's result is None if the job is unknown. Cancel the future to stop waiting.
 
         Args:
-            id: the job's.
-            is_ours: it was handed over by this process, through this broker.
+            id: the job's id.
+            is_ours: this process enqueued the job through this broker.
         """
         ...
 
     def workers(self) -> list[WorkerInfo]:
-        """Return what each worker that is alive last said of itself, by name.
+        """Return the latest report of each live worker, sorted by name.
 
         Raises:
-            BrokerBusy: they can't be asked during an alarm (RabbitMQ). All else can be.
+            BrokerBusy: workers cannot be asked during an alarm (RabbitMQ). All other queries still work.
         """
         ...
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return how those of these jobs ended that are over. Waits for nothing."""
+        """Return the endings of the jobs among `ids` that have ended. Does not wait."""
         ...
 
     def minutes(self, since: int) -> list[Minute]:
-        """Return what was recorded by minute and queue, from the minute on that `since` is in, oldest first.
+        """Return the statistics by minute and queue, oldest first, starting with the minute that contains `since`.
 
-        Costs by the minutes and queues, not by the jobs. Goes back for some hours at the most.
+        The cost grows with the number of minutes and queues, not of jobs. The data goes back a few hours at most.
         """
         ...
 
@@ -108,11 +108,11 @@ class Ledger(Protocol):
 
         Args:
             since: in ms since 1970.
-            limit: so many that failed at the most, and so many others: the latest. Where not all that are done are
-                told, those that failed before are told all the same.
+            limit: the maximum number of failed runs, and of other runs; the latest are returned. If successful runs
+                are left out, earlier failed runs are still returned.
         """
         ...
 
     def failures(self, *, limit: int) -> list[Failure]:
-        """Return how those jobs failed last that are dead or not over yet, the latest first. Takes a bounded time."""
+        """Return the last failure of jobs that are dead or have not ended, latest first. Takes a bounded time."""
         ...

@@ -24,11 +24,11 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     pid: int
     started: int
-    #: Resident set size; 0 where the system does not tell.
+    #: Resident set size; 0 if the system does not report it.
     memory_bytes: int
     #: How many jobs ended in it.
     finished: int
-    #: "starting", "ready", "retired" (it gets nothing more) or "quarantine" (for suspects alone).
+    #: "starting", "ready", "retired" (gets no more jobs) or "quarantine" (runs only jobs suspected of a crash).
     state: str
     #: The longest running first; at most 100 of them.
     running: list[Running] = []

@@ -1,17 +1,17 @@
-"""What happened of late, as the ledger sums it up: by the minute, and as runs in order. Times are ms since 1970."""
+"""The ledger's summary of recent activity: totals by minute, and runs in order. Times are ms since 1970."""
 
 from __future__ import annotations
 
 import msgspec
 
-#: In ms: what one `Minute` is about.
+#: The length of a `Minute`, in ms.
 MINUTE = 60_000
 
 
 class Minute(msgspec.Struct, frozen=True, kw_only=True):
-    """What was recorded of one queue in one minute. Written by the batch of outcomes, never by the job."""
+    """The statistics of one queue in one minute. They are written once per batch of outcomes, never per job."""
 
-    #: Its first ms.
+    #: The first ms of the minute.
     start: int
     #: Without the namespace.
     queue: str
@@ -20,20 +20,20 @@ class Minute(msgspec.Struct, frozen=True, kw_only=True):
     retried: int = 0
     dead: int = 0
     cancelled: int = 0
-    #: Runs that ended, and how many ms they took together.
+    #: The number of runs that ended, and their total duration in ms.
     runs: int = 0
     ran: int = 0
-    #: First runs among them that began when the job was due, or was handed over; how many ms those had waited
-    #: together, and the longest.
+    #: The number of first runs among them, their total wait and their longest wait, in ms. A wait starts when the job
+    #: is due or, without a due time, when it is enqueued.
     waits: int = 0
     waited: int = 0
     longest: int = 0
-    #: How many jobs waited when somebody counted last in this minute; None: nobody did.
+    #: The number of waiting jobs at the last count in this minute. None if there was no count.
     depth: int | None = None
 
 
 class PastRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A run that is over, with the job that it was of."""
+    """A finished run, and the job that it belongs to."""
 
     id: str
     task: str | None
@@ -49,29 +49,29 @@ class PastRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PastRuns(msgspec.Struct, frozen=True):
-    """Runs that are over, the latest end first."""
+    """Finished runs, sorted by their end, latest first."""
 
     runs: list[PastRun]
-    #: From this time on all of them are here; before it, those that failed only.
+    #: From this time on, `runs` is complete. Before it, `runs` has only failed runs.
     whole_since: int
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
-    """How a job failed last that is dead, or is not over yet."""
+    """The last failure of a job that is dead or has not ended."""
 
     id: str
     task: str | None
     #: Without the namespace.
     queue: str
     attempt: int
-    #: When; 0: nobody knows.
+    #: The time of the failure; 0 if unknown.
     at: int
     #: `host:pid` of the worker.
     worker: str | None = None
-    #: "dead"; "retry": it is to be tried again; "lost": its worker died, and another one takes it over.
+    #: "dead"; "retry": the job will be retried; "lost": its worker died, and another worker takes it over.
     outcome: str
-    #: Of the dead, why: one of `Reason`.
+    #: Why the job is dead: a value of `Reason`.
     reason: str | None = None
-    #: None where it is private, too.
+    #: Also None for a private job.
     error: str | None = None
     is_private: bool = False

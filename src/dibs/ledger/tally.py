@@ -1,4 +1,4 @@
-"""Sums up a batch of outcomes by queue and minute, for whoever keeps the statistics. Knows no store."""
+"""Sums a batch of outcomes by queue and minute, for the statistics. It does not depend on any store."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Sums(msgspec.Struct, gc=False):
 
 
 class MinuteSums:
-    """What a batch comes to."""
+    """The totals of a batch, by minute and queue."""
 
     def __init__(self) -> None:
         self._sums: dict[tuple[int, str], Sums] = {}
@@ -40,14 +40,14 @@ class MinuteSums:
         """Count one outcome.
 
         Args:
-            queue: its job's.
+            queue: the job's queue.
             outcome: "done", "retry", "dead" or "cancelled".
-            at: when it was recorded.
-            started, ended: of the run; None: there was none.
-            since: from when on the job could have begun; None: it had been tried before, or nobody knows.
+            at: when the outcome was recorded.
+            started, ended: the times of the run. None if there was no run.
+            since: the earliest time at which the job could have started. None if unknown, or if the job ran before.
         """
         if outcome == "retry" and started is None:
-            return  # it was put off, which is no attempt
+            return  # the job was postponed, which is not an attempt
         key = (at - at % MINUTE, queue)
         sums = self._sums.get(key)
         if sums is None:
@@ -64,9 +64,9 @@ class MinuteSums:
             sums.longest = max(sums.longest, waited)
 
     def add_all(self, outcomes: Iterable[tuple[Delivery, Outcome]], *, prefix: str, now: int) -> None:
-        """Count the outcomes of a batch; `prefix` is put before the names of their queues.
+        """Count the outcomes of a batch. `prefix` is prepended to their queues' names.
 
-        It runs for every job, so it is written out: half a microsecond each.
+        This runs for every job, so it inlines `add`. It takes half a microsecond per job.
         """
         start = now - now % MINUTE
         by_queue: dict[str, Sums] = {}
@@ -76,7 +76,7 @@ class MinuteSums:
                 continue
             run = outcome.run  # type: ignore[union-attr]  # only a release has none
             if run is None and kind is RetryIn:
-                continue  # it was put off, which is no attempt
+                continue  # the job was postponed, which is not an attempt
             message = delivery.message
             sums = by_queue.get(message.queue)
             if sums is None:
@@ -114,6 +114,6 @@ class MinuteSums:
         ]
 
     def forget(self, before: int) -> None:
-        """Let go of the minutes before that time."""
+        """Discard the minutes before that time."""
         for key in [key for key in self._sums if key[0] < before]:
             del self._sums[key]
