@@ -39,8 +39,8 @@ def return_caches(borrowed: dict[str, Any]) -> None:
 def _by_alias() -> dict[str, Any]:
     """Return the backends that exist, without creating the others. Django lists them only without their aliases."""
     found = {}
-    view = copy.copy(caches)
-    for alias, entry in caches.settings.items():
+    view: Any = copy.copy(caches)
+    for alias, entry in view.settings.items():
         view.settings = {alias: entry}
         for backend in view.all(initialized_only=True):
             found[alias] = backend

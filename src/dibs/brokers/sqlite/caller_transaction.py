@@ -82,7 +82,7 @@ def store_aside(handover: PendingWrite, path: Path, *, timeout: float, may_share
     try:
         with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:
             connection.execute("PRAGMA busy_timeout = 0")
-            begin(connection, time.monotonic() + timeout, timeout, is_hasty=True, timeout=0.0)
+            begin(connection, time.monotonic() + timeout, timeout, is_hasty=True, deadlock_timeout=0.0)
             store_in(connection, handover, path, may_share=may_share)
             connection.execute("COMMIT")
     except Busy as busy:
