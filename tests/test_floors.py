@@ -29,6 +29,7 @@ FLOORS = {
     "dibs.brokers.gate": 1,
     "dibs.brokers.waitlist": 1,
     "dibs.brokers.move_contract": 1,
+    "dibs.brokers.rabbitmq_options": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.sqlite": 2,
     "dibs.brokers.rabbitmq": 2,

@@ -646,7 +646,7 @@ class Dibs:
                     require_ledger(self._connection.broker, message.task)
                 if message.task is None and (change := limits.find_amqp_change(message.headers)):
                     notices.warn(f"{change} Put the value into the body.")
-        if self._interactive and self._connection.address.is_shared:
+        if self._interactive and self._connection.scheme.is_shared:
             for name in self._interactive.intersection(message.task for message in messages):
                 notices.warn(
                     f"Task {name} was defined in a REPL, a notebook or `python -c`, so no worker can import it. "

@@ -18,10 +18,11 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.brokers.contract import Merged
+from dibs.brokers.schemes import SCHEMES
+from dibs.brokers.url import parse
 from dibs.current import CurrentJob, message_of
 from dibs.execution.hooks import Around, Integration, Send
 from dibs.model.message import Message
-from dibs.model.url import PORTS, parse
 from dibs.outcome import Retry
 from dibs.text.extras import install_command
 
@@ -121,12 +122,12 @@ class Tracing:
 def _describe(url: str) -> dict[str, str | int]:
     """Return what system it is, by its older and its present name, and the server where it is known which one."""
     address = parse(url)
-    system = "rabbitmq" if address.scheme in PORTS else "dibs"
+    system = SCHEMES[address.scheme].messaging_system
     named: dict[str, str | int] = {"messaging.system": system, "messaging.system.name": system}
     if len(address.hosts) != 1:
         return named
     ((host, port),) = address.hosts
-    return {**named, "server.address": host, "server.port": port or PORTS[address.scheme]}
+    return {**named, "server.address": host, "server.port": port or address.default_port}
 
 
 def _carrying(message: Message, span: Span) -> Message:

@@ -16,8 +16,8 @@ from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp import connection as amqp
 from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.url import parse
 from dibs.errors import BrokerBusy, LedgerUnavailable
-from dibs.model.url import parse
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker

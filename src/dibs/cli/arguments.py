@@ -119,9 +119,9 @@ def require_shared(url: str) -> None:
 
     The URL decides, because `capabilities` connects, and some commands must start while the server is down.
     """
-    from dibs.model.url import parse  # noqa: PLC0415
+    from dibs.brokers.url import scheme_of  # noqa: PLC0415
 
-    if not parse(url).is_shared:
+    if not scheme_of(url).is_shared:
         raise UsageError(
             "memory:// exists only inside one process, so a command cannot reach it. "
             f"Name another broker with --url or {url_setting()}."

@@ -7,6 +7,7 @@ import threading
 
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
+from dibs.brokers.schemes import SCHEMES, Scheme
 from dibs.errors import StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, of_file
@@ -80,12 +81,17 @@ class LazyBroker:
         return self._used_address or self._address or read(self.url)
 
     @property
+    def scheme(self) -> Scheme:
+        """What is known about the broker without a connection."""
+        return SCHEMES[self.address.scheme]
+
+    @property
     def absolute_url(self) -> str:
         """The URL in a form that names the same SQLite file from every working directory."""
-        if not (address := self.address).is_file:
+        if not self.scheme.is_file:
             return self.url
         _, mark, query = self.url.partition("?")
-        return of_file(address.path or "") + mark + query
+        return of_file(self.address.path or "") + mark + query
 
     @property
     def broker(self) -> Broker:

@@ -169,7 +169,7 @@ class DjangoApp(Dibs):
         return super().enqueue_in(connection, prepared)
 
     def _is_shared(self) -> bool:
-        return self.config.is_shared and self.url.startswith("sqlite:")
+        return self.config.is_shared and self._connection.scheme.is_database
 
     @property
     def broker(self) -> Any:
@@ -181,7 +181,7 @@ class DjangoApp(Dibs):
         self.load_settings()
         if self.config.problem is not None:
             raise ImproperlyConfigured(self.config.problem)
-        if is_test_run() and self.url == self._real_url != MEMORY:
+        if is_test_run() and self.url == self._real_url and self._connection.scheme.is_shared:
             self.use(MEMORY)
 
     @property

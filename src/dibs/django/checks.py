@@ -14,7 +14,8 @@ from django.conf import settings
 from django.core import checks
 
 from dibs import Dibs
-from dibs.django.config import HAS_BACKPORT, HAS_TASKS, MEMORY, Config, entries, is_dibs, is_test_run, read_config
+from dibs.brokers.url import scheme_of
+from dibs.django.config import HAS_BACKPORT, HAS_TASKS, Config, entries, is_dibs, is_test_run, read_config
 from dibs.django.discovery import failures, import_views, tasks_modules
 from dibs.django.redaction import redact
 from dibs.django.registry import all_apps
@@ -98,7 +99,7 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
             hint="Remove 'AUTOCOMMIT' from that database, or 'on_commit' and 'database' from the backend's OPTIONS.",
             id="dibs.W009",
         )
-    if config.url == MEMORY:
+    if not scheme_of(config.url).is_shared:
         return
     for other in entries():
         if other > alias and is_dibs(other) and _share_queue(config, read_config(other)):

@@ -18,6 +18,7 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
+from dibs.brokers.url import relative_to
 
 #: False before Django 6.
 HAS_TASKS = find_spec("django.tasks") is not None
@@ -117,7 +118,7 @@ def _read_options(options: object) -> dict[str, Any]:
 def _own_url(given: str | None) -> str:
     url = (given or "").strip() or os.environ.get("DIBS_URL", "").strip() or "sqlite:///dibs.db"
     folder = Path(getattr(settings, "BASE_DIR", None) or project_directory()).absolute()
-    return re.sub(r"(?i)^\W*sqlite:///(?=[^/:?])", lambda scheme: f"{scheme[0]}{quote(bytes(folder))}/", url)
+    return relative_to(url, bytes(folder))
 
 
 def _shared_url(alias: str) -> str:

@@ -63,7 +63,7 @@ class TaskRun:
         if self.task.func.__module__ not in sys.modules:  # its import failed after it had registered the task
             import_module(self.task.func.__module__)
         # Only the ledger knows the runs of killed workers. RabbitMQ's is too costly to read for every job.
-        if self.result.attempts > 1 or (self.task.takes_context and self._app.url.startswith("sqlite:")):
+        if self.result.attempts > 1 or (self.task.takes_context and self._app._connection.scheme.is_database):  # noqa: SLF001
             self._add_history()
         task_started.send_robust(self._sender, task_result=self.result)
         return [TaskContext(task_result=self.result), *given] if self.task.takes_context else given, named

@@ -12,9 +12,9 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.url import parse
 from dibs.errors import BrokerBusy
 from dibs.model.selection import EVERY, Selection
-from dibs.model.url import parse
 from dibs.outcome import Dead
 from tests.support.rabbit_node import Node
 from tests.support.waiting import TIMEOUT, receive, receive_exactly, until

@@ -28,6 +28,7 @@ from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Topology
+from dibs.brokers.url import parse
 from dibs.errors import (
     AccessRefused,
     BadName,
@@ -43,7 +44,6 @@ from dibs.errors import (
 )
 from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
-from dibs.model.url import parse
 from dibs.outcome import Dead, Done, RetryIn
 from tests.brokers.rabbitmq.test_ledger import wait_for_confirms
 from tests.support.proxy import Proxy

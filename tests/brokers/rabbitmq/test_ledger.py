@@ -40,12 +40,12 @@ from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.held import Session
+from dibs.brokers.url import parse
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.job_info import Note, Progress
 from dibs.model.backoff import Backoff
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import EVERY
-from dibs.model.url import parse
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from tests.conformance.asking import life, snapshot
 from tests.support.proxy import Proxy

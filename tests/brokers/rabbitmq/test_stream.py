@@ -18,8 +18,8 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
+from dibs.brokers.url import parse
 from dibs.errors import BrokerError
-from dibs.model.url import parse
 from tests.support.rabbit_node import Node
 from tests.support.waiting import TIMEOUT, until
 

@@ -26,8 +26,9 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
 from dibs.brokers.rabbitmq.queues.topology import GATE, LOST, Names, Topology
+from dibs.brokers.rabbitmq_options import Retention, read_retention
 from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
-from dibs.model import limits, settings
+from dibs.model import limits
 from dibs.model.facts import Facts
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
@@ -63,9 +64,9 @@ class RabbitBroker:
         self._names = Names(namespace)
         self._timeout = handover_timeout
         self._may_declare = may_declare
-        keeping = settings.keeping(address)
-        self._has_ledger = keeping is not None
-        self._streams = Streams(self._names, keeping or settings.Retention(), may_declare=may_declare)
+        retention = read_retention(address)
+        self._has_ledger = retention is not None
+        self._streams = Streams(self._names, retention or Retention(), may_declare=may_declare)
         self._control = ControlState(self._streams, lambda: None)
         self._following: asyncio.Task[None] | None = None
         self._schedules: RabbitSchedules | None = None

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from dibs.brokers.contract import Broker, PurgeState, QueueInfo
+from dibs.brokers.url import scheme_of
 from dibs.errors import BadOption, BrokerError, UnknownQueue, UsageError
 from dibs.model.message import new_id
 from dibs.model.selection import EVERY
@@ -84,7 +85,7 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption(f"--patience {self.timeout:g}: must be from 1 to 86400 seconds.")
         if (self.kill_broker is None) != (self.start_broker is None):
             raise BadOption("--kill-broker and --start-broker must be given together.")
-        if self.kill_broker is not None and (self.url or "sqlite:").lower().startswith("sqlite:"):
+        if self.kill_broker is not None and (not self.url or scheme_of(self.url).is_file):
             raise BadOption("--kill-broker: SQLite has no server to kill. Select a RabbitMQ server with --url.")
 
 

@@ -15,6 +15,7 @@ from types import FrameType
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker
+from dibs.brokers.url import scheme_of
 from dibs.errors import UsageError
 from dibs.model.selection import EVERY
 from dibs.model.url import of_file
@@ -22,7 +23,7 @@ from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE, app, work
 from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
-from dibs.tools.demo.verdict import RESTART_LIMITS, FinalState, judge
+from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
 from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
@@ -95,7 +96,7 @@ class _Play:
 
     def __init__(self, url: str, log: Path, fleet: Fleet, screen: Screen) -> None:
         self._url = url
-        self._is_file = url.startswith("sqlite:")
+        self._is_file = scheme_of(url).is_file
         self._evidence = Evidence(log)
         self._events: list[Event] = []
         self._fleet = fleet
@@ -273,7 +274,7 @@ class _Play:
         for line in TextTimeline(history, width=screen.width, glyphs=glyphs).lines():
             screen.line(*line)
         screen.line()
-        limit = RESTART_LIMITS["sqlite" if self._is_file else "amqp"]
+        limit = FILE_RESTART_LIMIT if self._is_file else SERVER_RESTART_LIMIT
         lines = judge(history, ending, restart_limit=limit)
         for row in table(lines, has_drawing=screen.has_drawing):
             screen.line(*row)

@@ -9,7 +9,7 @@ from dibs.tools.harness.table import Line
 
 #: Seconds within which a dead worker's job is to start again where a slot is free (P3). RabbitMQ promises "as soon
 #: as it sees the connection close", which is no number: this is what a server in reach is held to.
-RESTART_LIMITS = {"sqlite": 0.5, "amqp": 2.0}
+FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT = 0.5, 2.0
 #: Seconds that a slot may lie idle while a job is ready. The promise (P5) is that nobody hoards jobs, and a hoarded
 #: job here would wait for another one's end, up to 2 s. A busy machine alone can cost some 100 ms.
 NEGLECT_LIMIT = 0.5

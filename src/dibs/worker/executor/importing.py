@@ -10,9 +10,9 @@ import traceback
 from contextlib import suppress
 
 from dibs.app import Dibs
+from dibs.brokers.url import scheme_of
 from dibs.current import IMPORT_WARNING
 from dibs.errors import BadURL
-from dibs.model.url import parse
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Setup
 from dibs.worker.loading import load_app
@@ -41,7 +41,7 @@ def import_app(setup: Setup, line: SupervisorLine) -> Dibs:
     url = url or absolute_url(app)
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable
-        if parse(url).is_file and url == absolute_url(Dibs()):
+        if scheme_of(url).is_file and url == absolute_url(Dibs()):
             os.environ["DIBS_URL"] = url  # for other apps in this process, and for programs that tasks start
     return app
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from dibs.brokers.url import scheme_of
 from dibs.errors import AppNotFound, DibsError
-from dibs.model.url import parse
 from dibs.outcome import Done, Outcome, Released
 from dibs.worker.frames import (
     Finished,
@@ -292,7 +292,7 @@ class Supervisor:
             self._report_import(ready)
         with self._signals.interrupting():
             self._client.connect(ready, options)
-        if parse(ready.url).is_file:  # later executors must use the same file
+        if scheme_of(ready.url).is_file:  # later executors must use the same file
             self._url = ready.url
         self._slots.returns = self._client.returns
         self._slots.has_atomic_settle = self._client.has_atomic_settle

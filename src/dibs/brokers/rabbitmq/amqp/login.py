@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pika
 
+from dibs.brokers.rabbitmq_options import HEARTBEAT
 from dibs.errors import BadURL
-from dibs.model.settings import HEARTBEAT
-from dibs.model.url import PORTS, Address
+from dibs.model.url import Address
 
 #: Seconds for a TCP connect, and for the whole login.
 _CONNECT_TIMEOUT = 5.0
@@ -25,7 +25,7 @@ def parameters(address: Address, role: str) -> list[pika.ConnectionParameters]:
     return [
         pika.ConnectionParameters(
             host=host,
-            port=port or PORTS[address.scheme],
+            port=port or address.default_port,
             virtual_host=address.path or "/",
             credentials=pika.PlainCredentials(*credentials(address)),
             heartbeat=heartbeat(address),

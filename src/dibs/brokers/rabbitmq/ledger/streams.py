@@ -18,8 +18,8 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
+from dibs.brokers.rabbitmq_options import Retention
 from dibs.errors import LedgerUnavailable
-from dibs.model.settings import Retention
 
 _log = logging.getLogger("dibs.rabbitmq")
 

@@ -11,8 +11,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dibs.brokers import read
+from dibs.brokers.url import parse
 from dibs.errors import BadURL
-from dibs.model.url import mask, of_file, parse
+from dibs.model.url import mask, of_file
 
 SECRET = "s3cr3t"
 

@@ -1,0 +1,137 @@
+"""The table of URL schemes: for each one, its options, its broker, and what is known without a connection.
+
+To add a broker or an engine, add a row to `SCHEMES`. Code outside `brokers/` reads the values of a row, and never
+compares a scheme's name. A broker and its driver are imported only by the row's `connect`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+import msgspec
+
+from dibs.brokers.contract import Broker
+from dibs.model.url import Address
+
+
+class BrokerSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of `dibs.brokers.connect`. A broker ignores those that do not apply to it."""
+
+    namespace: str
+    handover_timeout: float
+    may_declare: bool
+    may_create: bool
+    own_queues: Collection[str] | None
+
+
+class Driver(msgspec.Struct, frozen=True, kw_only=True):
+    """An optional dependency that a broker needs."""
+
+    module: str
+    #: The extra of dibs that installs it.
+    extra: str
+    #: The first sentence of the error if it is not installed.
+    if_missing: str
+
+
+class Scheme(msgspec.Struct, frozen=True, kw_only=True):
+    """One row of the table."""
+
+    #: Creates the broker, and opens nothing.
+    connect: Callable[[Address, BrokerSettings], Broker]
+    #: Shown in errors about a URL.
+    examples: tuple[str, ...]
+    driver: Driver | None = None
+
+    #: The names of the URL's options. None: the options are ignored.
+    options: frozenset[str] | None = None
+    #: The options whose values are paths. They are made absolute, and may contain an '@'.
+    path_options: tuple[str, ...] = ()
+    #: Raises `BadURL` for a value that the broker would refuse. It must not import the driver.
+    check: Callable[[Address], None] | None = None
+    #: The scheme of the same broker with TLS, which has more options.
+    with_tls: str | None = None
+
+    #: The server's default port. 0: the broker has no server.
+    port: int = 0
+    #: The URL's path is a file on this machine. A relative one depends on the working directory.
+    is_file: bool = False
+    #: Other processes can reach the broker. Unlike `Capabilities.is_shared`, this needs no connection.
+    is_shared: bool = True
+    #: The jobs are in a database that the application can open too. Its transactions can then contain an enqueue,
+    #: and reading a job's history costs one query.
+    is_database: bool = False
+    #: OpenTelemetry's `messaging.system`.
+    messaging_system: str = "dibs"
+
+    @property
+    def has_server(self) -> bool:
+        """Whether the URL names hosts, and may have a password."""
+        return bool(self.port)
+
+
+def _connect_sqlite(address: Address, settings: BrokerSettings) -> Broker:
+    from dibs.brokers.sqlite import SqliteBroker  # noqa: PLC0415
+
+    return SqliteBroker(
+        address,
+        namespace=settings.namespace,
+        handover_timeout=settings.handover_timeout,
+        may_create=settings.may_create,
+        own_queues=settings.own_queues,
+    )
+
+
+def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
+    from dibs.brokers.rabbitmq import RabbitBroker  # noqa: PLC0415
+
+    return RabbitBroker(
+        address,
+        namespace=settings.namespace,
+        handover_timeout=settings.handover_timeout,
+        may_declare=settings.may_declare,
+    )
+
+
+def _check_rabbitmq(address: Address) -> None:
+    from dibs.brokers.rabbitmq_options import check  # noqa: PLC0415 -- keeps `import dibs` light
+
+    check(address)
+
+
+def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
+    from dibs.brokers.memory import MemoryBroker  # noqa: PLC0415
+
+    return MemoryBroker()
+
+
+_AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})
+_AMQP = Scheme(
+    connect=_connect_rabbitmq,
+    examples=("amqp://user:password@host/vhost",),
+    driver=Driver(
+        module="pika", extra="rabbitmq", if_missing="amqp:// URLs need the RabbitMQ client, which is not installed."
+    ),
+    options=_AMQP_OPTIONS,
+    path_options=("cacert", "cert", "key", "index"),
+    check=_check_rabbitmq,
+    with_tls="amqps",
+    port=5672,
+    messaging_system="rabbitmq",
+)
+
+#: In the order in which errors list them.
+SCHEMES: Mapping[str, Scheme] = {
+    "sqlite": Scheme(
+        connect=_connect_sqlite,
+        examples=("sqlite:///file.db", "sqlite:////absolute/file.db"),
+        options=frozenset({"unsafe_fs", "share"}),
+        is_file=True,
+        is_database=True,
+    ),
+    "amqp": _AMQP,
+    "amqps": msgspec.structs.replace(
+        _AMQP, examples=("amqps://…",), options=_AMQP_OPTIONS | {"cacert", "cert", "key"}, with_tls=None, port=5671
+    ),
+    "memory": Scheme(connect=_connect_memory, examples=("memory://",), is_shared=False),
+}

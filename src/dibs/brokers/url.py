@@ -1,0 +1,185 @@
+"""Parses and checks broker URLs by the table in `schemes.py`. It imports no broker, and no error shows a password."""
+
+from __future__ import annotations
+
+import os
+import re
+
+import msgspec
+
+from dibs.brokers.schemes import SCHEMES, Scheme
+from dibs.errors import BadURL
+from dibs.model.url import Address
+from dibs.text.escaping import trimmed
+from dibs.text.extras import install_command
+
+#: In characters. It also bounds the number of hosts, and each part and option.
+_LONGEST_URL = 65_536
+
+#: Shows no part of the URL, because any part may belong to the password.
+_AMBIGUOUS = (
+    "The broker URL has an '@' after a '/' or '?', so the end of its password is unclear. In the user name, "
+    "password, virtual host and options, write '@' as %40, '/' as %2F and '?' as %3F."
+)
+
+
+def read(url: str) -> Address:
+    """Return the parts of a URL, with checked options and absolute paths. Opens nothing.
+
+    Raises:
+        BadURL: the URL is invalid, or its broker's driver is not installed.
+    """
+    address = parse(url)
+    scheme = SCHEMES[address.scheme]
+    try:
+        _check_options(address, scheme)
+    except BadURL:
+        # The options may be half of a password.
+        if scheme.has_server and any("@" in value for value in address.options.values()):
+            raise BadURL(f"An option is unknown or invalid. {_AMBIGUOUS}") from None
+        raise
+    if (driver := scheme.driver) is not None:
+        from importlib.util import find_spec  # noqa: PLC0415 -- takes half a millisecond to import
+
+        if find_spec(driver.module) is None:
+            raise BadURL(f"{driver.if_missing} Install it: {install_command(driver.extra)}")
+    if paths := {name: _absolute(path) for name in scheme.path_options if (path := address.options.get(name))}:
+        address = msgspec.structs.replace(address, options=address.options | paths)
+    if scheme.is_file:
+        path = os.path.abspath(address.path or "")  # noqa: PTH100  # resolve() would follow links
+        blanks = url[len(url.rstrip(" ")) :]
+        if blanks and not address.options and os.path.isfile(path + blanks):  # noqa: PTH113
+            path += blanks  # the name of an existing queue really ends in them
+        address = msgspec.structs.replace(address, path=path)
+    return address
+
+
+def scheme_of(url: str) -> Scheme:
+    """Return the table's row for a URL, or raise `BadURL` as `parse` does."""
+    return SCHEMES[parse(url).scheme]
+
+
+def relative_to(url: str, folder: bytes) -> str:
+    """Put `folder` before the path if the URL names a file by a relative path. The URL is not checked."""
+    from urllib.parse import quote  # noqa: PLC0415
+
+    names = "|".join(name for name, scheme in SCHEMES.items() if scheme.is_file)
+    return re.sub(rf"(?i)^\W*(?:{names}):///(?=[^/:?])", lambda start: f"{start[0]}{quote(folder)}/", url)
+
+
+def parse(url: str) -> Address:
+    """Return the parts of a broker URL. Blanks and quotes around it, and around its options, are ignored.
+
+    Raises:
+        BadURL: the scheme is unknown, or a part is invalid.
+    """
+    if not isinstance(url, str):
+        raise BadURL(f"A broker URL must be a str, not {type(url).__name__}. Use {_list_examples()}.")
+    if len(url) > _LONGEST_URL:
+        raise BadURL(f"The broker URL has {len(url)} characters; the limit is {_LONGEST_URL}.")
+    name, separator, rest = _clean(url).partition("://")
+    name = name.lower()
+    if not separator:
+        raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one has none.")
+    if (scheme := SCHEMES.get(name)) is None:
+        shown = f"scheme {name!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", name) else "scheme"
+        raise BadURL(f"Unknown {shown} in the broker URL. Use {_list_examples()}.")
+    if not rest.isprintable():
+        raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
+    rest, _, query = rest.partition("?")
+    place, slash, path = rest.partition("/")
+    login, at, hosts = place.rpartition("@")
+    user, colon, password = login.partition(":")
+    options = _read_options(query) if query else {}
+    # Only a path in an option may contain an '@'. Any other one ends a password that was not encoded.
+    has_stray_at = "@" in query and not (at and _is_only_in_paths(options))
+    if (scheme.has_server or (scheme.is_file and place)) and ("@" in path or has_stray_at):
+        raise BadURL(
+            _AMBIGUOUS if scheme.has_server else f"The broker URL names no database file. Use {_list_examples()}."
+        )
+    is_host_shown = bool(colon) and "@" not in query
+    address = Address(
+        scheme=name,
+        default_port=scheme.port,
+        hosts=tuple(_read_host(host.strip(), is_shown=is_host_shown) for host in hosts.split(",") if host),
+        user=_unquote(user) if at else None,
+        password=_unquote(password) if colon else None,
+        path=_unquote(path, errors="surrogateescape" if scheme.is_file else "replace") if slash else None,
+        options=options,
+    )
+    if scheme.is_file and (address.hosts or not address.path):
+        raise BadURL(
+            f"{address.masked} names no database file. Write sqlite:///file.db (relative) or "
+            "sqlite:////absolute/file.db (four slashes)."
+        )
+    if address.path == ":memory:":
+        raise BadURL("An SQLite database in memory can't be a queue. For tests, use memory://.")
+    if scheme.has_server and not address.hosts:
+        raise BadURL(f"{address.masked} names no host. Write {name}://user:password@host/vhost.")
+    return address
+
+
+def _list_examples() -> str:
+    *others, last = (example for scheme in SCHEMES.values() for example in scheme.examples)
+    return f"{', '.join(others)} or {last}"
+
+
+def _check_options(address: Address, scheme: Scheme) -> None:
+    if scheme.options is not None and (unknown := address.options.keys() - scheme.options):
+        if scheme.with_tls and (for_tls := unknown.intersection(SCHEMES[scheme.with_tls].options or ())):
+            raise BadURL(
+                f"{address.masked}: unknown option {min(for_tls)!r} without TLS. "
+                f"Write {scheme.with_tls}:// to use it."
+            )
+        listed = ", ".join(sorted(scheme.options)) or "none"
+        raise BadURL(
+            f"{address.masked}: unknown option {min(unknown)!r}. Options of {address.scheme} URLs: {listed}."
+        )
+    if scheme.check is not None:
+        scheme.check(address)
+
+
+def _absolute(path: str) -> str:
+    from pathlib import Path  # noqa: PLC0415 -- keeps `import dibs` light
+
+    return str(Path(os.path.expanduser(path)).absolute())  # noqa: PTH111 -- Path's raises for an unknown user
+
+
+def _clean(text: str) -> str:
+    """Remove the blanks around a value, and the quotes that `docker run --env-file` leaves in it."""
+    text = trimmed(text)
+    is_quoted = len(text) > 1 and text[0] + text[-1] in {'""', "''", "\u201c\u201d", "\u2018\u2019"}
+    return trimmed(text[1:-1]) if is_quoted else text
+
+
+def _is_only_in_paths(options: dict[str, str]) -> bool:
+    paths = {name for scheme in SCHEMES.values() for name in scheme.path_options}
+    return all(name in paths for name, value in options.items() if "@" in name + value)
+
+
+def _unquote(text: str, *, errors: str = "replace") -> str:
+    if "%" not in text:
+        return text
+    from urllib.parse import unquote  # noqa: PLC0415 -- takes 2 ms to import, and few URLs need it
+
+    return unquote(text, errors=errors)
+
+
+def _read_options(query: str) -> dict[str, str]:
+    from urllib.parse import unquote_plus  # noqa: PLC0415
+
+    pairs = (pair.partition("=") for pair in query.split("&") if pair.strip())
+    return {unquote_plus(name.strip()): unquote_plus(_clean(value)) for name, _, value in pairs}
+
+
+def _read_host(text: str, *, is_shown: bool) -> tuple[str, int | None]:
+    read = re.fullmatch(r"(\[[0-9A-Za-z:.%]+\]|[^\s:\[\]]+)(?::([0-9]{1,5}))?", text)
+    port = int(read[2]) if read and read[2] else None
+    if read is None or not (port is None or 0 < port < 65536):
+        # Without an '@', the text may be a user and a password whose host was forgotten.
+        shown = f"The host {text!r}" if is_shown else "A host"
+        raise BadURL(
+            f"{shown} in the broker URL is invalid. Write host or host:port, the port from 1 to 65535, or "
+            "[address] for IPv6; before it, user:password@ with '@' as %40, '/' as %2F and '?' as %3F."
+        )
+    return _unquote(read[1].strip("[]")), port
