@@ -17,6 +17,7 @@ SOURCE = Path(__file__).parent.parent / "src"
 #: The floor of each module, or of everything in a package. The longest name that fits counts.
 #: The other modules of the package root are on floor 0.
 FLOORS = {
+    "dibs.system": -1,
     "dibs.model": 0,
     "dibs.text": 0,
     "dibs.process": 0,
