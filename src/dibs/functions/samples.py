@@ -99,7 +99,7 @@ def _pick_dicts(sent: _Column, received: _Column) -> Iterable[int]:
 
 
 def _pick_records(sent: _Column, received: _Column, names: tuple[str, ...]) -> Iterable[int]:
-    others = set(getattr(type(sent[0]), "__private_attributes__", ()))  # pydantic
+    others = set[str](getattr(type(sent[0]), "__private_attributes__", ()))  # pydantic
     if hasattr(sent[0], "__dict__"):
         others.update(*map(vars, sent))
     picked = set[int]()
