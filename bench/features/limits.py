@@ -14,7 +14,7 @@ from pathlib import Path
 from bench.processes import Tree
 from bench.system import Store
 from dibs import Dibs, Limit
-from dibs.worker.memory import resident_bytes
+from dibs.system.processes import resident_bytes
 from tests.support.rabbit_node import Node
 
 #: The number of jobs in a drain, its target against plain jobs, and the target of a handover in ms.

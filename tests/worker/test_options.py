@@ -1,15 +1,14 @@
-"""How a worker is to run, and how many CPUs it may use."""
+"""How a worker is to run."""
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 import pytest
 
 from dibs.errors import BadOption
-from dibs.worker import options
-from dibs.worker.options import WorkerOptions, usable_cpus
+from dibs.system.cpus import usable_cpus
+from dibs.worker.options import WorkerOptions
 
 
 @pytest.mark.parametrize(
@@ -37,13 +36,3 @@ def test_the_number_of_executors_is_what_was_said_else_the_usable_cpus() -> None
     assert WorkerOptions(app="shop:app", processes=7).executors == 7
     assert WorkerOptions(app="shop:app").executors == usable_cpus()
     assert WorkerOptions(app="shop:app", grace=0).grace == 0
-
-
-@pytest.mark.parametrize(("quota", "cpus"), [(None, 8), (0.5, 1), (1.0, 1), (2.5, 3), (100.0, 8)], ids=str)
-def test_usable_cpus_are_those_of_affinity_and_quota(
-    monkeypatch: pytest.MonkeyPatch, quota: float | None, cpus: int
-) -> None:
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(8)))
-    monkeypatch.setattr(options, "_cgroup_quota", lambda: quota)
-
-    assert usable_cpus() == cpus

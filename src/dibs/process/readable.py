@@ -1,21 +1,10 @@
-"""Waits for a readable descriptor. `select.select` fails for descriptors above 1023, which web servers reach."""
+"""Waits for one readable descriptor."""
 
 from __future__ import annotations
 
-import select
-from typing import Protocol
-
-
-class HasDescriptor(Protocol):
-    """A file, a socket, a consumer."""
-
-    def fileno(self) -> int:
-        """Return its descriptor."""
-        ...
+from dibs.system.polling import HasDescriptor, poll_for
 
 
 def is_readable(source: HasDescriptor | int, seconds: float | None) -> bool:
     """Tell whether the source becomes readable within this time. None waits without a limit."""
-    waiting = select.poll()
-    waiting.register(source, select.POLLIN)
-    return bool(waiting.poll(None if seconds is None else seconds * 1000))
+    return bool(poll_for(source).poll(None if seconds is None else seconds * 1000))

@@ -104,7 +104,7 @@ class ProcessGroup:
             os.close(end)
 
 
-def send_descriptors(channel: socket.socket, data: bytes, descriptors: Sequence[int]) -> None:
+def send_descriptors(channel: socket.socket, data: bytes | bytearray, descriptors: Sequence[int]) -> None:
     """Send a few bytes with copies of these descriptors, for `parent.receive_descriptors`."""
     socket.send_fds(channel, [data], descriptors)
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import os
 import re
 import signal
 import socket
@@ -22,6 +21,8 @@ from dibs import errors
 from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.model.url import mask
 from dibs.process.readable import is_readable
+from dibs.system.identity import parent_pid
+from dibs.system.signals import HANG_UP, reset_inherited, signal_self
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.report import configure_logging
@@ -43,9 +44,7 @@ _PARAMETERS = {
 
 def main(host: socket.socket) -> int:
     """Run the worker that the host asks for, and return the exit code."""
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # blocked and ignored signals are inherited from the host
-    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_DFL)
+    reset_inherited()
     host.setblocking(True)
     with host.makefile("rb", buffering=0) as reader:  # a buffer could swallow STOP
         launch = msgspec.json.decode(reader.readline(), type=Launch)
@@ -106,19 +105,19 @@ def _watch_host(host: socket.socket, pid: int, stop_listening: Callable[[], None
     The socket stays open if the host dies while its forked children live, so the parent's pid is checked too.
     """
     with suppress(ConnectionError):  # the host died with unread data
-        while os.getppid() == pid or is_readable(host, 0.0):
+        while parent_pid() == pid or is_readable(host, 0.0):
             if is_readable(host, _HOST_CHECK_INTERVAL):
                 if (request := host.recv(1)) not in {STOP, DETACH}:
                     break
                 # systemd may already have sent SIGTERM to every process. A second one would end the grace period.
-                os.kill(os.getpid(), signal.SIGHUP)
+                signal_self(HANG_UP)
                 if request == DETACH:
                     stop_listening()
                     with suppress(OSError):  # the host has not waited
                         host.shutdown(socket.SHUT_WR)
                     return
-    os.kill(os.getpid(), signal.SIGTERM)
-    os.kill(os.getpid(), signal.SIGINT)  # two signals of one kind could arrive as one
+    signal_self(signal.SIGTERM)
+    signal_self(signal.SIGINT)  # two signals of one kind could arrive as one
 
 
 def _read_options(launch: Launch) -> WorkerOptions:

@@ -5,7 +5,6 @@ A frame is four bytes of length, big-endian, and a msgpack value. Many go in one
 
 from __future__ import annotations
 
-import signal
 import struct
 from collections.abc import Iterable
 
@@ -18,10 +17,6 @@ from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
 
-#: From the supervisor, behind a `CancelRuns`: there is something to read. Where nobody waits for it, it is ignored,
-#: so
-#: a stray one harms nothing.
-WAKING = signal.SIGURG
 _LENGTH = struct.Struct(">I")
 _NO_LENGTH = bytes(4)
 #: Bytes of the longest frame: the largest body that a broker takes, and some. Below what any four printable

@@ -6,8 +6,6 @@ It talks to its supervisor alone, never to the queue that feeds it, and dies wit
 
 from __future__ import annotations
 
-import ctypes
-import os
 import signal
 import sys
 import traceback
@@ -15,6 +13,8 @@ import traceback
 from dibs.errors import DibsError
 from dibs.model.url import mask
 from dibs.outcome import clip_error
+from dibs.system.forks import at_fork
+from dibs.system.parent import die_with_parent
 from dibs.worker.executor.executor import Executor
 from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
@@ -24,18 +24,15 @@ from dibs.worker.executor.streams import flush_each_line
 from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
 
-#: From linux/prctl.h.
-_PR_SET_PDEATHSIG = 1
-
 
 def main(descriptor: int, permits: int) -> None:
     """Import the app, say so, and run jobs until told to stop."""
-    _die_with_parent()
+    die_with_parent()  # so that no job runs on here after another worker has taken it over
     flush_each_line()
     # Service managers send SIGTERM to all processes of a worker. How it ends is the supervisor's to say; a handler,
     # unlike SIG_IGN, is not inherited by programs that a task starts, and here not by its forked children either.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
-    os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
+    at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     line = SupervisorLine(descriptor, permits)
     executor = _load(line)
     if executor.needs_loop:
@@ -44,12 +41,6 @@ def main(descriptor: int, permits: int) -> None:
         serve_on_loop(executor)
     else:
         serve(executor)
-
-
-def _die_with_parent() -> None:
-    """Ask the kernel for SIGKILL when the supervisor ends, so that no job runs on while others have it."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _load(line: SupervisorLine) -> Executor:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import math
-import os
-from pathlib import Path
 
 import msgspec
 
 from dibs.errors import BadOption
 from dibs.model.message import LONGEST_DELAY
+from dibs.system.cpus import usable_cpus
+from dibs.system.processes import reports_memory
 
 #: Seconds that running jobs get to finish after SIGTERM: less than the 30 s that Kubernetes waits by default.
 GRACE = 25.0
@@ -76,48 +76,10 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
         for flag, number in (("--max-jobs", self.max_jobs), ("--max-memory", self.max_memory)):
             if number is not None and number >= 2**64:  # the frame to an executor cannot carry it
                 raise BadOption(f"{flag} {number}: must be below 2**64. Omit it for no limit.")
-        if self.max_memory is not None and not Path("/proc/self/statm").exists():
+        if self.max_memory is not None and not reports_memory():
             raise BadOption("--max-memory: this system does not report how much memory a process uses (no /proc).")
 
     @property
     def executors(self) -> int:
         """How many executors there are to be."""
         return self.processes or usable_cpus()
-
-
-def usable_cpus() -> int:
-    """Return how many CPUs this process may use: its affinity, and its cgroup's quota rounded up."""
-    affinity = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    quota = _cgroup_quota()
-    return max(1, min(affinity, math.ceil(quota) if quota else affinity))
-
-
-def _cgroup_quota() -> float | None:
-    """Return the CPUs that the cgroup (version 2, then 1) grants; None: no limit, or no cgroup to be seen."""
-    for read in (_quota_v2, _quota_v1):
-        try:
-            if quota := read():
-                return quota
-        except (OSError, ValueError, IndexError):
-            continue  # not that version, or hidden from us
-    return None
-
-
-def _quota_v2() -> float | None:
-    group = Path("/proc/self/cgroup").read_text().strip().rpartition("::")[2]
-    quotas = []
-    folder = Path("/sys/fs/cgroup") / group.lstrip("/")
-    while folder.is_relative_to("/sys/fs/cgroup"):
-        limit = folder / "cpu.max"
-        if limit.exists():
-            quota, period = limit.read_text().split()[:2]
-            if quota != "max":
-                quotas.append(int(quota) / int(period))
-        folder = folder.parent
-    return min(quotas, default=None)
-
-
-def _quota_v1() -> float | None:
-    folder = Path("/sys/fs/cgroup/cpu")
-    quota = int((folder / "cpu.cfs_quota_us").read_text())
-    return quota / int((folder / "cpu.cfs_period_us").read_text()) if quota > 0 else None

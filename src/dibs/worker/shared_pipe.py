@@ -6,19 +6,19 @@ pipe itself, which the kernel releases when its holder dies. Programs that tasks
 
 from __future__ import annotations
 
-import fcntl
 import io
 import logging
 import os
 import signal
 import stat
 import sys
-from _thread import RLock  # bound, like `poll` and `sleep`, before gevent can patch it
+from _thread import RLock  # bound, like `sleep`, before gevent can patch it
 from contextlib import suppress
-from select import PIPE_BUF, POLLOUT, poll
 from time import monotonic, sleep
 from typing import Any
 
+from dibs.system import pipes
+from dibs.system.forks import at_fork
 from dibs.worker.jsonlog import JsonFormatter
 
 #: Seconds after which a writer ignores the lock of a process that does not write although the pipe has room.
@@ -31,7 +31,7 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.00005, 0.005
 _NEXT, _WRITING = 0, 1
 #: The marks while a line is partly written. If its writer is killed, the next one ends the line. They alternate, so
 #: that waiting writers see progress.
-_IN_LINE = (signal.SIGURG, signal.SIGWINCH)
+_IN_LINE = pipes.MARKS
 #: The mark after output without a final line break, such as a progress bar. A JSON line then starts a new line.
 _OPEN_LINE = signal.SIGCHLD
 #: The bytes of an unfinished line that a stream holds back. `print` writes the text and its line break separately.
@@ -41,8 +41,8 @@ _DROPPED = "output was dropped because its reader stalled lines=%d"
 
 def keep_lines_whole() -> None:
     """Replace `sys.stdout` and `sys.stderr` if they are pipes or sockets."""
-    if sys.platform == "linux":
-        pipes: dict[int, _Pipe] = {}
+    if pipes.CAN_TAKE_TURNS:
+        by_inode: dict[int, _Pipe] = {}
         for name in ("stdout", "stderr"):
             stream = getattr(sys, name)
             if stream is None or stream is not getattr(sys, f"__{name}__"):
@@ -50,7 +50,7 @@ def keep_lines_whole() -> None:
             status = os.fstat(stream.fileno())
             if stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode):
                 stream.flush()
-                file = _File(stream.fileno(), pipes.setdefault(status.st_ino, _Pipe()))
+                file = _File(stream.fileno(), by_inode.setdefault(status.st_ino, _Pipe()))
                 file.name = stream.name
                 # Also under `python -u`, which would write a printed text and its line break separately.
                 whole = io.TextIOWrapper(io.BufferedWriter(file), stream.encoding, stream.errors, line_buffering=True)
@@ -76,7 +76,7 @@ class _Pipe:
 
     def __init__(self) -> None:
         self._reset()
-        os.register_at_fork(after_in_child=self._reset)
+        at_fork(after_in_child=self._reset)
 
     def _reset(self) -> None:
         #: A record lock excludes only other processes.
@@ -88,15 +88,15 @@ class _Pipe:
     def write(self, descriptor: int, data: bytes) -> None:
         """Write all of `data` in one turn, or drop it if the reader has stalled."""
         with self._threads:
-            if self._is_stalled and not _has_room(descriptor, 0):
+            if self._is_stalled and not pipes.has_room(descriptor, 0):
                 self._dropped_lines += data.count(b"\n")
                 return
             try:
                 self._is_holder_stuck = not (self._lock(descriptor, _NEXT) and self._lock(descriptor, _WRITING))
-                _unlock(descriptor, _NEXT)
+                pipes.unlock_bytes(descriptor, _NEXT)
                 self._is_stalled = not self._send(descriptor, self._notice() + data)
             finally:  # a time limit may interrupt any of this
-                _unlock(descriptor, _NEXT, 2)
+                pipes.unlock_bytes(descriptor, _NEXT, 2)
             self._dropped_lines = self._dropped_lines + data.count(b"\n") if self._is_stalled else 0
 
     def _lock(self, descriptor: int, byte: int) -> bool:
@@ -104,14 +104,14 @@ class _Pipe:
         pause, seen, since = _FIRST_PAUSE, None, 0.0
         while True:
             try:
-                fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, byte)
+                pipes.lock_byte(descriptor, byte)
             except OSError as error:
                 if self._is_holder_stuck or not isinstance(error, BlockingIOError):
                     return False
             else:
                 return True
-            has_room = _has_room(descriptor, 0)
-            if (state := (has_room, _get_mark(descriptor))) != seen:
+            has_room = pipes.has_room(descriptor, 0)
+            if (state := (has_room, pipes.get_mark(descriptor))) != seen:
                 seen, since = state, monotonic()
             elif monotonic() - since > (_STUCK if has_room else _STALLED):
                 return False
@@ -127,42 +127,17 @@ class _Pipe:
     @staticmethod
     def _send(descriptor: int, data: bytes) -> bool:
         """Write in pieces that do not block, and tell whether all were written."""
-        mark = _get_mark(descriptor)
+        mark = pipes.get_mark(descriptor)
         needs_break = mark in _IN_LINE or (mark == _OPEN_LINE and data.startswith(b"{"))
         rest = memoryview(b"\n" + data if needs_break else data)
         while rest:
-            if not _has_room(descriptor, _STALLED):
+            if not pipes.has_room(descriptor, _STALLED):
                 return False
-            if len(rest) > PIPE_BUF:
-                mark = _IN_LINE[len(rest) // PIPE_BUF % 2]
-                _set_mark(descriptor, mark)
+            if len(rest) > pipes.ATOMIC_BYTES:
+                mark = _IN_LINE[len(rest) // pipes.ATOMIC_BYTES % 2]
+                pipes.set_mark(descriptor, mark)
             with suppress(BlockingIOError):
-                rest = rest[os.write(descriptor, rest[:PIPE_BUF]) :]
+                rest = rest[os.write(descriptor, rest[: pipes.ATOMIC_BYTES]) :]
         if mark != (final := 0 if data.endswith(b"\n") else _OPEN_LINE):
-            _set_mark(descriptor, final)
+            pipes.set_mark(descriptor, final)
         return True
-
-
-def _has_room(descriptor: int, timeout: float) -> bool:
-    waiting = poll()
-    waiting.register(descriptor, POLLOUT)
-    return bool(waiting.poll(timeout * 1000))
-
-
-def _unlock(descriptor: int, first: int, count: int = 1) -> None:
-    with suppress(OSError):  # the system has no locks on pipes
-        fcntl.lockf(descriptor, fcntl.LOCK_UN, count, first)
-
-
-def _set_mark(descriptor: int, mark: int) -> None:
-    """Store a value for all writers. It is the descriptor's I/O signal, which has no effect without `O_ASYNC`."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            fcntl.fcntl(descriptor, fcntl.F_SETSIG, mark)
-
-
-def _get_mark(descriptor: int) -> int:
-    if sys.platform == "linux":
-        with suppress(OSError):
-            return fcntl.fcntl(descriptor, fcntl.F_GETSIG)
-    return 0

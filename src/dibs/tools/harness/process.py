@@ -9,6 +9,8 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from dibs.system.children import start_detached
+
 
 class Process:
     """`python -m …` with these arguments. Whoever makes one ends it."""
@@ -24,16 +26,9 @@ class Process:
         """
         self._output = output
         with output.open("wb") as file:
-            # -P: a file of the user's named like a module must not shadow it. In a session of its own: Ctrl-C at
-            # the terminal is for who started it.
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", *arguments],
-                env={**os.environ, **env},
-                stdin=subprocess.DEVNULL,
-                stdout=file,
-                stderr=file,
-                start_new_session=True,
-            )
+            # -P: a user's file with the name of a module must not shadow that module.
+            command = [sys.executable, "-P", "-m", *arguments]
+            self._process = start_detached(command, output=file, environment={**os.environ, **env})
 
     @property
     def pid(self) -> int:

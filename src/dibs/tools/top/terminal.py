@@ -1,22 +1,21 @@
-"""The terminal: drawn on line by line, and read key by key; left as it was found, however this ends."""
+"""Draws on the terminal line by line and reads single keys. The terminal is restored on every exit."""
 
 from __future__ import annotations
 
 import codecs
 import os
-import select
 import signal
 import sys
-import termios
-import tty
 from collections.abc import Sequence
 from types import FrameType, TracebackType
 from typing import Any, TextIO
 
+from dibs.system.polling import Waker
+from dibs.system.terminal import RESIZE, SUSPEND, read_single_keys, suspend, wait_for_key
 from dibs.tools.top import keys
 from dibs.tools.top.cells import StyledLine, plain, width_of
 
-#: By style, its SGR codes: what it looks like, and its colour, which NO_COLOR leaves out.
+#: The SGR codes of each style: its attributes, and its colour, which NO_COLOR leaves out.
 STYLES: dict[str, tuple[str, str]] = {
     "": ("", ""),
     "title": ("1", ""),
@@ -27,22 +26,22 @@ STYLES: dict[str, tuple[str, str]] = {
     "warn": ("", "33"),
     "bad": ("1", "31"),
 }
-#: What stands for a sign that the terminal's encoding lacks.
+#: Replacements for characters that the terminal's encoding lacks.
 _PLAIN = str.maketrans("▸█░…·–−↑↓", ">#.~.--^v")
-#: The other screen, no cursor, no wrapping at the right edge; and back.
+#: Switch to the alternate screen, without a cursor or line wrapping; and switch back.
 _ENTER, _LEAVE = "\x1b[?1049h\x1b[?25l\x1b[?7l\x1b[2J", "\x1b[?7h\x1b[?25h\x1b[?1049l"
-_SIGNALS = (signal.SIGWINCH, signal.SIGTSTP, signal.SIGTERM)
+_SIGNALS = (RESIZE, SUSPEND, signal.SIGTERM)
 
 
 def can_be_drawn_on() -> bool:
-    """Tell whether there is a terminal at both ends that obeys escape sequences."""
+    """Tell whether standard input and output are a terminal that supports escape sequences."""
     return (
         sys.stdin.isatty() and sys.stdout.isatty() and os.environ.get("TERM", "dumb") not in {"dumb", "unknown", ""}
     )
 
 
 class Terminal:
-    """The one at standard input and output. Used by one thread; `wake` by any."""
+    """The terminal at standard input and output. One thread uses it, but any thread may call `wake`."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
@@ -50,12 +49,9 @@ class Terminal:
         self._has_colours = not os.environ.get("NO_COLOR")
         self._encoding = out.encoding or "ascii"
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        self._waker, self._woken = os.pipe()[::-1]
-        os.set_blocking(self._waker, False)
-        os.set_blocking(self._woken, False)
+        self._waker = Waker()
         self._shown: list[str] = []
         self._size = (0, 0)
-        self._before: list[Any] = []
         self._handlers: dict[int, Any] = {}
 
     def __enter__(self) -> Terminal:
@@ -73,13 +69,13 @@ class Terminal:
 
     @property
     def size(self) -> tuple[int, int]:
-        """Columns and rows, as they are now."""
+        """The current number of columns and rows."""
         columns, rows = os.get_terminal_size(self._out.fileno())
-        return columns or 80, rows or 24  # a serial line does not say
+        return columns or 80, rows or 24  # a serial line reports no size
 
     def paint(self, lines: Sequence[StyledLine], size: tuple[int, int]) -> None:
-        """Show these lines: what is the same as before is not sent."""
-        # A full line is not followed by "erase the rest": the cursor still stands on its last sign.
+        """Show these lines. Unchanged lines are not sent again."""
+        # A full line is not followed by "erase the rest": the cursor is still on its last character.
         rendered = [self._render(line) + "\x1b[K" * (width_of(plain(line)) < size[0]) for line in lines]
         text = ""
         if size != self._size:
@@ -92,11 +88,8 @@ class Terminal:
         self._write(text)
 
     def read(self, timeout: float) -> list[str]:
-        """Return the keys that are pressed within that time; none as soon as somebody wakes this."""
-        readable, _, _ = select.select([self._in, self._woken], [], [], timeout)
-        if self._woken in readable:
-            os.read(self._woken, 4096)
-        if self._in not in readable:
+        """Return the keys that are pressed within this time. `wake` ends the wait."""
+        if not wait_for_key(self._in, self._waker, timeout):
             return []
         data = os.read(self._in, 4096)
         if not data:
@@ -104,15 +97,11 @@ class Terminal:
         return keys.names(self._decoder.decode(data))
 
     def wake(self) -> None:
-        """Have `read` return."""
-        try:
-            os.write(self._waker, b"\0")
-        except BlockingIOError:
-            pass  # it is full of wake-ups
+        """Make `read` return."""
+        self._waker.wake()
 
     def _enter(self) -> None:
-        self._before = termios.tcgetattr(self._in)
-        tty.setcbreak(self._in)
+        self._restore_input = read_single_keys(self._in)
         self._shown = []
         self._write(_ENTER)
 
@@ -120,14 +109,14 @@ class Terminal:
         try:
             self._write(_LEAVE)
         finally:
-            termios.tcsetattr(self._in, termios.TCSAFLUSH, self._before)
+            self._restore_input()
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:  # noqa: ARG002 -- the handler's form
         if number == signal.SIGTERM:
             raise SystemExit(128 + number)
-        if number == signal.SIGTSTP:
+        if number == SUSPEND:
             self._leave()
-            os.kill(os.getpid(), signal.SIGSTOP)  # goes on here when it is continued
+            suspend()
             self._enter()
         self.wake()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import Any, TypeVar
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
+from dibs.system.forks import at_fork
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
@@ -32,7 +32,7 @@ def serve_on_loop(executor: Executor) -> None:
         loop = runner.get_loop()
         forks = _ForkGuard(loop)
         # In older Pythons, a child of `multiprocessing` would join the slot's thread, which is itself, and fail.
-        os.register_at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
+        at_fork(after_in_child=vars(thread).get("_threads_queues", {}).clear)
         serving = loop.create_task(_Loop(executor).serve())
         serving.add_done_callback(lambda _: loop.stop())
         while not serving.done():
@@ -57,7 +57,7 @@ class _ForkGuard:
         self._loop = loop
         self._depth = FORKS.depth
         self._task: asyncio.Task[object] | None = None
-        os.register_at_fork(before=self._note_task, after_in_child=self._stop_loop)
+        at_fork(before=self._note_task, after_in_child=self._stop_loop)
 
     def exit_if_child(self, error: BaseException | None) -> None:
         """End a forked child as the task that forked it has ended."""

@@ -10,11 +10,11 @@ from types import FrameType
 from typing import Any
 
 from dibs.outcome import JobCancelled
+from dibs.system.signals import WAKING, wake_thread
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.greenlets import find_gevent
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.watch import FunctionWatch
-from dibs.worker.frames import WAKING
 
 
 class MainThreadInterrupter:
@@ -33,7 +33,7 @@ class MainThreadInterrupter:
     def interrupt(self, watch: FunctionWatch) -> None:
         """Raise in that run what it wants, if it is open."""
         del watch  # the handler looks at all of them
-        signal.pthread_kill(self._main, WAKING)
+        wake_thread(self._main)
 
     def settle(self, watch: FunctionWatch) -> None:
         """Return: what was raised was raised on this very thread."""

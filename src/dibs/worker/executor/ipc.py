@@ -12,14 +12,18 @@ first of the two, it would stand behind the supervisor, on the same processor, u
 from __future__ import annotations
 
 import os
-import select
 import socket
 import threading
 from collections import deque
 from collections.abc import Callable
 
 from dibs.outcome import Outcome
+from dibs.system.forks import at_fork
+from dibs.system.identity import parent_pid
+from dibs.system.parent import receive_descriptors
+from dibs.system.polling import poll_for
 from dibs.text.logformat import one_line
+from dibs.worker.executor.memory_limit import MemoryLimit
 from dibs.worker.frames import (
     CancelRuns,
     Finished,
@@ -34,13 +38,11 @@ from dibs.worker.frames import (
     Warned,
     pack,
 )
-from dibs.worker.memory import MemoryLimit
 
 #: Bytes asked of the socket at a time.
 _READ_BYTES = 64 * 1024
-#: Most descriptors that come along with one read, and how: not for a program that a task starts meanwhile.
+#: The most descriptors that come with one read.
 _DESCRIPTORS = 16
-_CLOSE_ON_EXEC = getattr(socket, "MSG_CMSG_CLOEXEC", 0)
 
 
 class SupervisorLine:
@@ -53,7 +55,7 @@ class SupervisorLine:
         self._socket = socket.socket(fileno=descriptor)
         self._socket.set_inheritable(False)
         #: The supervisor's name.
-        self.worker = f"{socket.gethostname()}:{os.getppid()}"
+        self.worker = f"{socket.gethostname()}:{parent_pid()}"
         #: Held by whoever waits for frames.
         self.reading = threading.Lock()
         self._sending = threading.Lock()
@@ -72,18 +74,15 @@ class SupervisorLine:
         self.cancelled: frozenset[int] = frozenset()
         #: Called by whoever has read that there are such.
         self.on_cancel: Callable[[], None] = _leave
-        self._frames = select.poll()
-        self._frames.register(descriptor, select.POLLIN)
-        self._frames_and_permits = select.poll()
-        self._frames_and_permits.register(descriptor, select.POLLIN)
-        self._frames_and_permits.register(permits, select.POLLIN)
+        self._frames = poll_for(descriptor)
+        self._frames_and_permits = poll_for(descriptor, permits)
         #: The supervisor has said that no job will follow.
         self.is_stopped = False
         self._memory_limit: MemoryLimit | None = None
         #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
         self._has_finished = False
         self._is_over_memory = False
-        os.register_at_fork(after_in_child=self._close)
+        at_fork(after_in_child=self._close)
 
     def fileno(self) -> int:
         """The socket's descriptor, readable when frames have come."""
@@ -192,11 +191,9 @@ class SupervisorLine:
             if self._has_jobs:  # all descriptors come before the first one, and a plain read is cheaper
                 data = self._socket.recv(_READ_BYTES)
             else:
-                data, descriptors, _, _ = socket.recv_fds(self._socket, _READ_BYTES, _DESCRIPTORS, _CLOSE_ON_EXEC)
+                data, descriptors = receive_descriptors(self._socket, _READ_BYTES, _DESCRIPTORS)
         except ConnectionResetError:
             data = b""
-        for descriptor in descriptors:
-            os.set_inheritable(descriptor, False)
         self._kept += descriptors
         if not data:
             os._exit(0)

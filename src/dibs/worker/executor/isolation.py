@@ -18,23 +18,22 @@ import sys
 import threading
 from _thread import get_ident
 from collections.abc import Callable, Hashable
-from contextlib import suppress
 from types import ModuleType
 from typing import Any
 
 from dibs.current import watch_here
 from dibs.execution.exits import FORKS
+from dibs.system.signals import WAKING
+from dibs.system.state import DIRECTORY_SETTERS, MASK_SETTERS, TIMER_SETTERS, SavedDirectory, SavedMask, SavedTimers
 from dibs.worker.executor.greenlets import find_gevent
 from dibs.worker.executor.joblog import SavedLogging
 from dibs.worker.executor.streams import SavedStreams, is_closed
-from dibs.worker.frames import WAKING
 
 _RESTORED = "process state that a job changed was restored state=%s task=%s"
 _KEPT = "process state that a job changed stays changed for later jobs state=%s task=%s"
 _SHARED = "a job changed process state that all slots share; run this task with -c 1 state=%s task=%s"
 _PATCHED = "a job patched the standard library, which can hang other jobs; patch at import instead state=%s task=%s"
 _DIRECTORY, _UMASK, _MASK = "working directory", "umask", "signal mask"
-_TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 
 #: The task's name of each run, by the run's watch.
 Runs = dict[object, str]
@@ -56,28 +55,25 @@ class Isolation:
         self.running: Runs = {}
         #: The runs that may have changed something, by the function that restores it and that function's argument.
         self._changes: dict[tuple[Callable[[Any], Findings], Hashable], Runs] = {}
-        self._trace(os, ("chdir", "fchdir"), self._restore_directory, lambda _: _DIRECTORY)
+        self._trace(os, DIRECTORY_SETTERS, self._restore_directory, lambda _: _DIRECTORY)
         self._trace(os, ("umask",), self._restore_umask, lambda _: _UMASK)
         self._trace(os, ("putenv", "unsetenv"), self._check_variable, os.fsdecode)
         self._trace(os, ("dup2",), self._restore_descriptors, lambda _: "standard streams")
         self._trace(signal, ("signal",), self._restore_handler, int)
-        self._trace(signal, ("alarm", "setitimer"), self._cancel_timers, lambda _: "timer")
-        self._trace(signal, ("pthread_sigmask",), self._restore_mask, lambda _: get_ident())
+        self._trace(signal, TIMER_SETTERS, self._cancel_timers, lambda _: "timer")
+        self._trace(signal, MASK_SETTERS, self._restore_mask, lambda _: get_ident())
         self._trace(sys, ("setrecursionlimit",), self._check_limits, lambda _: "limits")
         self._trace(socket, ("setdefaulttimeout",), self._check_limits, lambda _: "limits")
 
     def save(self) -> None:
         """Take the present state as the one in which every job starts."""
-        # A descriptor finds the directory even after a deployment has renamed it.
-        self._directory = -1
-        with suppress(PermissionError):  # `sudo -u` may start a worker in a directory that it cannot enter
-            self._directory = os.open(os.curdir, getattr(os, "O_PATH", os.O_RDONLY))
+        self._directory = SavedDirectory()
         self._umask = os.umask(0o077)
         os.umask(self._umask)
         self._environment: dict[str, str | None] = dict(os.environ)
         self._handlers = {number: signal.getsignal(number) for number in signal.valid_signals()}
-        self._idle_timers = [timer for timer in _TIMERS if not signal.getitimer(timer)[0]]
-        self._mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+        self._timers = SavedTimers()
+        self._mask = SavedMask()
         self._loop = getattr(_loop_slot(), "_loop", None)
         self._limits = sys.getrecursionlimit(), socket.getdefaulttimeout()
         self._get_ident = threading.get_ident
@@ -157,13 +153,8 @@ class Isolation:
             setattr(module, name, _Announced(module, name, note))
 
     def _restore_directory(self, state: str) -> Findings:
-        try:
-            is_same = os.path.samestat(os.stat(os.curdir), os.fstat(self._directory))  # noqa: PTH116
-        except OSError:
-            is_same = False
-        try:
-            os.fchdir(self._directory)
-        except (OSError, ValueError):
+        is_same = self._directory.is_current()
+        if not self._directory.restore():
             return [(_KEPT, state)]
         if self._slots > 1:
             return [(_SHARED, state)]
@@ -191,10 +182,10 @@ class Isolation:
         return [(_RESTORED, state)]
 
     def _cancel_timers(self, state: str) -> Findings:
-        return [(_RESTORED, state) for timer in self._idle_timers if signal.setitimer(timer, 0)[0]]
+        return [(_RESTORED, state)] * self._timers.restore()
 
     def _restore_mask(self, thread: int) -> Findings:
-        if thread != get_ident() or signal.pthread_sigmask(signal.SIG_SETMASK, self._mask) == self._mask:
+        if thread != get_ident() or not self._mask.restore():
             return []
         return [(_RESTORED, _MASK)]
 

@@ -9,7 +9,6 @@ asyncio tasks are not followed: libraries start them on first use, for all later
 
 from __future__ import annotations
 
-import _posixsubprocess
 import functools
 import os
 import sys
@@ -22,10 +21,12 @@ from weakref import WeakKeyDictionary, ref
 
 from dibs.current import watch_here
 from dibs.outcome import Outcome
+from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_since_boot
+from dibs.system.state import SPAWNERS, rebind_spawners
+from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Traced
 from dibs.worker.frames import Lingering
-from dibs.worker.orphans import GroupProcess, find_group, ticks_since_boot
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -65,11 +66,9 @@ class Leftovers:
             ("multiprocessing.process", "BaseProcess"): self._trace_process,
         }
         self._trace_threads()
-        functions = [(os, name) for name in ("fork", "posix_spawn", "posix_spawnp", "system")]
-        for module, name in [*functions, (_posixsubprocess, "fork_exec")]:
+        for module, name in SPAWNERS:
             setattr(module, name, _Spawning(module, name, self._spawn))
-        if "subprocess" in sys.modules:
-            vars(sys.modules["subprocess"])["_fork_exec"] = _posixsubprocess.fork_exec
+        rebind_spawners()
 
     def trace_imported(self) -> None:
         """Follow the pools and `multiprocessing` if they are imported.
@@ -108,7 +107,7 @@ class Leftovers:
             group = find_group(os.getpid())
             for pid, member in group.items():
                 if member.started >= started.first_process and self._may_own(started, pid, group):
-                    return f"process {member.program}"
+                    return f"process {one_line(member.program)}"
         return None
 
     def _may_own(self, started: _Started, pid: int, group: dict[int, GroupProcess]) -> bool:
@@ -131,7 +130,7 @@ class Leftovers:
             self._owners[result] = started
             if len(self._owners) > self._most_owners:
                 for pid in list(self._owners):
-                    if not os.access(f"/proc/{pid}", os.F_OK):
+                    if not is_listed(pid):
                         self._owners.pop(pid, None)
                 self._most_owners = 2 * len(self._owners) + _FEW
         return result

@@ -6,7 +6,6 @@ once. The log goes along once a second. A run that says nothing costs nothing.
 
 from __future__ import annotations
 
-import os
 import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque
@@ -14,6 +13,7 @@ from collections.abc import Sequence
 
 from dibs.ledger.job_info import Note, Progress
 from dibs.outcome import LOG_LINES
+from dibs.system.forks import at_fork
 from dibs.text.logformat import one_line
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
@@ -87,7 +87,7 @@ class ProgressSender:
         #: Tasks of which was logged that they wait for other jobs.
         self.waiting: set[str] = set()
         self._is_deaf = False
-        os.register_at_fork(after_in_child=self._go_deaf)
+        at_fork(after_in_child=self._go_deaf)
 
     def _go_deaf(self) -> None:
         """In a process that a task forks: nobody here tells anything, and who held a lock is not here."""

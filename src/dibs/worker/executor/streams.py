@@ -9,6 +9,8 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from dibs.system.forks import at_fork
+
 _DESCRIPTORS = {"stdout": 1, "stderr": 2}
 
 
@@ -27,7 +29,7 @@ class SavedStreams:
         self._was_reopened = False
         # Without a stream, the worker was started with that descriptor closed, and it may now be another file's.
         self._copies = {number: os.dup(number) for name, number in _DESCRIPTORS.items() if self._streams[name]}
-        os.register_at_fork(after_in_child=self._close)
+        at_fork(after_in_child=self._close)
 
     def restore(self) -> bool:
         """Put the saved streams back, and tell whether that was necessary."""

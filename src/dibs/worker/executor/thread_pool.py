@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from contextvars import copy_context
 from typing import Any
 
 from dibs.execution.lifespan import finish
+from dibs.system.forks import at_fork
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter
@@ -65,7 +65,7 @@ def _serve_on_greenlets(executor: Executor) -> None:
 
     hub = gevent.get_hub()
     readable = hub.loop.io(line.fileno(), _GEVENT_READ)
-    os.register_at_fork(after_in_child=stop_serving)  # unlike threads, greenlets survive a fork
+    at_fork(after_in_child=stop_serving)  # unlike threads, greenlets survive a fork
     with line.reading:  # the signal handler must not take the frames that this greenlet waits for
         while not line.is_stopped:
             hub.wait(readable)

@@ -7,7 +7,6 @@ import math
 import os
 import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Collection, Sequence
@@ -15,8 +14,11 @@ from contextlib import suppress
 
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
+from dibs.system.children import ProcessGroup, allow_descriptors, send_descriptors
+from dibs.system.polling import open_pipe
+from dibs.system.processes import find_group, resident_bytes
+from dibs.text.logformat import one_line
 from dibs.worker.frames import (
-    WAKING,
     CancelRuns,
     Frame,
     FrameReader,
@@ -29,9 +31,6 @@ from dibs.worker.frames import (
     append,
     pack,
 )
-from dibs.worker.memory import resident_bytes
-from dibs.worker.orphans import find_group
-from dibs.worker.supervisor.group_kill import GroupKill
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 
 log = logging.getLogger("dibs.worker")
@@ -42,6 +41,15 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 _READ_BYTES = 64 * 1024
 #: Seconds between two signals to an executor that has to read what is to be ended.
 _WAKE_INTERVAL = 1.0
+#: The supervisor's descriptors for one executor: a socket, the pipe of permits and the pipe of its `ProcessGroup`.
+_DESCRIPTORS_PER_EXECUTOR = 5
+#: Descriptors for the broker, probes and executors that are being replaced.
+_SPARE_DESCRIPTORS = 256
+
+
+def make_room_for(executors: int) -> None:
+    """Raise the limit of open files if it is too low. The usual 1,024 are too few for a large machine."""
+    allow_descriptors(executors * _DESCRIPTORS_PER_EXECUTOR + _SPARE_DESCRIPTORS)
 
 
 class Child:
@@ -53,25 +61,17 @@ class Child:
     def __init__(self, setup: Setup, max_jobs: int | None = None) -> None:
         self._socket, theirs = socket.socketpair()
         self._socket.setblocking(False)
-        self._permits, self._permit_writer = os.pipe()
-        os.set_blocking(self._permits, False)
-        os.set_blocking(self._permit_writer, False)
-        self._lifeline = GroupKill()
+        self._permits, self._permit_writer = open_pipe()
+        inherited = [theirs.fileno(), self._permits]
         try:
-            # In a session of its own: Ctrl-C at the terminal is the supervisor's alone. -P: a file of the user's
-            # named like a module of the standard library must not shadow it while the executor starts.
-            self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "dibs.worker.main", str(theirs.fileno()), str(self._permits)],
-                pass_fds=[theirs.fileno(), self._permits],
-                start_new_session=True,
-                stdin=subprocess.DEVNULL,
-            )
+            # -P: a user's file with the name of a standard module must not shadow that module during the start.
+            command = [sys.executable, "-P", "-m", "dibs.worker.main", *map(str, inherited)]
+            self._group = ProcessGroup(command, inherited)
         except OSError:
-            self.close()
+            self._close_channels()
             raise
         finally:
             theirs.close()
-        self._lifeline.tie(self.pid)
         self._inbox = FrameReader()
         self._outbox = bytearray()
         #: The supervisor waits until the socket takes more.
@@ -125,7 +125,7 @@ class Child:
     @property
     def pid(self) -> int:
         """Its process id, and that of its session and process group."""
-        return self._process.pid
+        return self._group.pid
 
     def fileno(self) -> int:
         """The socket's descriptor."""
@@ -270,8 +270,7 @@ class Child:
         """Wake it if it is time to: it may run functions on all threads. One signal may come where it can't read."""
         if now >= self.wake_at:
             self._wake_at = now + _WAKE_INTERVAL
-            with suppress(ProcessLookupError):
-                os.kill(self.pid, WAKING)
+            self._group.wake()
 
     def tell_lost(self, receipts: Collection[object]) -> None:
         """Tell it which of its jobs the broker has taken back, by their receipts."""
@@ -297,7 +296,7 @@ class Child:
     def keep_open(self, descriptors: Sequence[int]) -> None:
         """Hand descriptors over that it is to hold open while it lives. Call before the first `start`."""
         with suppress(BrokenPipeError, ConnectionResetError):  # it died; whoever reaps it sees to the rest
-            socket.send_fds(self._socket, [pack((Keep(),))], descriptors)
+            send_descriptors(self._socket, pack((Keep(),)), descriptors)
 
     def flush(self) -> None:
         """Send the permits, then as much of the outbox as the socket takes."""
@@ -344,16 +343,14 @@ class Child:
         """Kill it and all that its jobs started in its process group."""
         others = {} if self._is_killed else find_group(self.pid)
         self._is_killed = True
-        try:
-            os.killpg(self.pid, signal.SIGKILL)
-        except ProcessLookupError:
-            return  # not even a zombie is left
+        if not self._group.kill():
+            return
         for pid, member in others.items():
             log.warning(
                 "background process killed with its executor; to keep it, pass start_new_session=True "
                 "pid=%d program=%s executor=%d",
                 pid,
-                member.program,
+                one_line(member.program),
                 self.pid,
             )
 
@@ -362,14 +359,10 @@ class Child:
 
         While it is a zombie its number can't be given to a stranger, so the kill hits only its own.
         """
-        flags = os.WEXITED | os.WNOWAIT | (0 if is_waiting else os.WNOHANG)
-        if os.waitid(os.P_PID, self.pid, flags) is None:
+        if not self._group.has_exited(is_waiting=is_waiting):
             return None
         self.kill()
-        _, status, usage = os.wait4(self.pid, 0)
-        self._process.returncode = os.waitstatus_to_exitcode(status)
-        peak = usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-        return ExecutorExit(self._process.returncode, peak)
+        return ExecutorExit(*self._group.reap())
 
     @property
     def memory_bytes(self) -> int:
@@ -377,11 +370,14 @@ class Child:
         return resident_bytes(self.pid)
 
     def close(self) -> None:
-        """Let go of the socket and the pipes."""
+        """Close the socket and the pipes, which kills any process that is left in the group."""
+        self._close_channels()
+        self._group.close()
+
+    def _close_channels(self) -> None:
         self._socket.close()
         os.close(self._permits)
         os.close(self._permit_writer)
-        self._lifeline.close()
 
 
 class ExecutorExit:

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
 
+from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK
+
 
 class Stopped(BaseException):
     """A stop signal ended a blocking call."""
@@ -29,12 +31,12 @@ class Signals:
         self._former = {
             signal.SIGTERM: signal.signal(signal.SIGTERM, self._stop),
             signal.SIGINT: signal.signal(signal.SIGINT, self._stop),
-            signal.SIGTTIN: signal.signal(signal.SIGTTIN, self._grow),
-            signal.SIGTTOU: signal.signal(signal.SIGTTOU, self._shrink),
-            signal.SIGCHLD: signal.signal(signal.SIGCHLD, self._ignore),
+            GROW: signal.signal(GROW, self._grow),
+            SHRINK: signal.signal(SHRINK, self._shrink),
+            CHILD_EXIT: signal.signal(CHILD_EXIT, self._ignore),
         }
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # else nohup wants it to outlive its terminal
-            self._former[signal.SIGHUP] = signal.signal(signal.SIGHUP, self._hang_up)
+        if signal.getsignal(HANG_UP) is not signal.SIG_IGN:  # else nohup wants it to outlive its terminal
+            self._former[HANG_UP] = signal.signal(HANG_UP, self._hang_up)
         self._former_descriptor = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
         return self
 

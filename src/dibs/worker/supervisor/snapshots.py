@@ -9,8 +9,8 @@ import socket
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
+from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
-from dibs.worker.memory import resident_bytes
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child

@@ -20,6 +20,7 @@ import msgspec
 from dibs.brokers.url import scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.outcome import Done, Outcome, Released
+from dibs.system.children import reap_orphans
 from dibs.worker.frames import (
     Finished,
     Frame,
@@ -35,12 +36,10 @@ from dibs.worker.frames import (
     Warned,
 )
 from dibs.worker.options import WorkerOptions
-from dibs.worker.orphans import reap_orphans
 from dibs.worker.supervisor.activity import Activity
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import Canceller, final
-from dibs.worker.supervisor.child import Child, ExecutorExit
-from dibs.worker.supervisor.group_kill import allow_descriptors
+from dibs.worker.supervisor.child import Child, ExecutorExit, make_room_for
 from dibs.worker.supervisor.note_collector import NoteCollector
 from dibs.worker.supervisor.pause import RetryPause
 from dibs.worker.supervisor.report import ids
@@ -359,7 +358,7 @@ class Supervisor:
 
     def _spawn(self) -> None:
         options = self._options
-        allow_descriptors(len(self._slots.children) + 1)
+        make_room_for(len(self._slots.children) + 1)
         setup = Setup(
             options.app,
             self._url,

@@ -7,8 +7,9 @@ SIGTTOU as "one executor fewer", so Python would retry the write for ever.
 from __future__ import annotations
 
 import io
-import signal
 from typing import Any, TextIO
+
+from dibs.system.signals import SHRINK, blocked
 
 
 def unstoppable(terminal: TextIO) -> TextIO:
@@ -19,8 +20,5 @@ def unstoppable(terminal: TextIO) -> TextIO:
 
 class _Terminal(io.FileIO):
     def write(self, data: Any, /) -> int:
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        try:
+        with blocked(SHRINK):
             return super().write(data)
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
