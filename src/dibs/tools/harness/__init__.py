@@ -1,1 +1,1 @@
-"""What `dibs demo` and `dibs chaos` share: processes to be killed, what those leave behind, and how it is shown."""
+"""Shared parts of `dibs demo` and `dibs chaos`: processes to kill, their event logs, and the output."""

@@ -1,8 +1,8 @@
-"""What processes write down that may be killed at any moment: one line an event, appended by a single write.
+"""Event logs for processes that may be killed at any moment. Each event is one line, appended by a single write.
 
-Each process has a file of its own. A SIGKILL can cut a write in two where it crosses a page, so of a process that
-was killed the last line may be half; in a file that others share, somebody's next line would be joined to it.
-The files know no broker, so what they say is evidence for or against one. Times are those of the machine's
+Each process has its own file. A SIGKILL can cut a write at a page boundary, so the last line of a killed process may
+be incomplete; in a shared file, another process's next line would be joined to it.
+The logs do not depend on any broker, so they are evidence for or against one. Times come from the machine's
 monotonic clock, which all processes share.
 """
 
@@ -28,29 +28,29 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     number: int
     #: The id of the process that it happened in.
     pid: int
-    #: The job; empty where the event is about none.
+    #: The job. Empty if the event is not about a job.
     job: str = ""
-    #: Tells this run of the job from every other one; empty where the event is about none.
+    #: Identifies this run of the job. Empty if the event is not about a run.
     run: str = ""
 
 
 def environment(directory: Path, number: int) -> dict[str, str]:
-    """Return the variables by which a process that is started is told where to write, and as whom."""
+    """Return the environment variables that give a child process its log directory and its number."""
     return {_DIRECTORY: str(directory), _NUMBER: str(number)}
 
 
 class EventWriter:
-    """Writes for one process, into a file that is made at the first event."""
+    """Writes the events of one process. The file is created at the first event."""
 
     def __init__(self, directory: Path, number: int) -> None:
-        #: Where the evidence is.
+        #: The directory of the event logs.
         self.directory = directory
         #: Number of the worker or producer that this process belongs to.
         self.number = number
 
     @classmethod
     def from_environment(cls) -> EventWriter:
-        """Return the pen that `environment` tells of. A process that was told of none can't write."""
+        """Return a writer for the variables from `environment`. Without them, the writer cannot write."""
         return cls(Path(os.environ.get(_DIRECTORY, os.devnull)), int(os.environ.get(_NUMBER, "0")))
 
     @cached_property
@@ -59,10 +59,10 @@ class EventWriter:
         return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
     def write(self, kind: str, *jobs: str, run: str = "") -> None:
-        """Append an event for each of these jobs, or one that is about none.
+        """Append an event for each of these jobs. Without jobs, append one event that has no job.
 
         Raises:
-            OSError: it can't be written, or not all of it.
+            OSError: the write failed or was incomplete.
         """
         at, pid = time.monotonic(), os.getpid()
         events = [Event(kind, at, self.number, pid, job, run) for job in jobs or ("",)]
@@ -72,7 +72,7 @@ class EventWriter:
 
 
 class Evidence:
-    """Reads what all processes have written, as it grows."""
+    """Reads the event logs of all processes as they grow."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -80,12 +80,12 @@ class Evidence:
         self._read: dict[str, int] = {}
 
     def news(self) -> list[Event]:
-        """Return what was written since the last call, by time within each process.
+        """Return the events written since the last call, in order of time within each process.
 
-        A half line at the end of a file is left for the next call: it is still being written, or its writer is dead.
+        An incomplete last line is left for the next call: it is still being written, or its writer is dead.
 
         Raises:
-            OSError: a line that is not the last one can't be read.
+            OSError: a line other than the last one is unreadable.
         """
         found: list[Event] = []
         with os.scandir(self._directory) as entries:

@@ -1,4 +1,4 @@
-"""The terminal, or whatever stands in for it: lines, a line that is overwritten, colours where they are wanted."""
+"""Output to a terminal or another stream: lines, a status line that is overwritten, and optional colours."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import shutil
 from collections.abc import Sequence
 from typing import TextIO
 
-#: Wider than this, blocks only grow.
+#: The maximum width. More columns would only make the timeline's blocks longer.
 _WIDEST = 120
 _NARROWEST = 60
-#: Characters of the picture that an encoding has to have.
+#: The characters that the encoding must support for the timeline.
 _DRAWN = "█▌░·▲▼✗─┴└…–✓"
 
-#: A piece of text with the SGR codes that it is to have.
+#: A piece of text and its SGR codes.
 Span = tuple[str, str]
 
 
@@ -29,7 +29,7 @@ class Screen:
 
     @property
     def width(self) -> int:
-        """Columns to be used: the terminal's within reason, 80 elsewhere."""
+        """The number of columns to use: the terminal's width within limits, or 80 without a terminal."""
         columns = shutil.get_terminal_size((80, 24)).columns if self.is_terminal else 80
         return max(_NARROWEST, min(columns, _WIDEST))
 
@@ -40,7 +40,7 @@ class Screen:
         self._out.flush()
 
     def transient(self, *spans: Span | str) -> None:
-        """Write a line that the next one overwrites, as much as fits on it; nothing where that can't be."""
+        """Write a line, cut to fit, that the next line overwrites. Does nothing without a terminal."""
         if self.is_terminal:
             self._erase()
             self._out.write(self._render(_fit(spans, shutil.get_terminal_size((80, 24)).columns)))
@@ -48,7 +48,7 @@ class Screen:
             self._is_transient = True
 
     def clear(self) -> None:
-        """Take the transient line away, if there is one."""
+        """Erase the transient line, if there is one."""
         self._erase()
         self._out.flush()
 
@@ -65,7 +65,7 @@ class Screen:
 
 
 def _fit(spans: Sequence[Span | str], room: int) -> list[Span]:
-    """Return what fits on one row: of a line that wraps only the last row can be taken away."""
+    """Cut the spans to one row. If a line wraps, only its last row can be erased."""
     fitted: list[Span] = []
     for span in spans:
         text, codes = (span, "") if isinstance(span, str) else span

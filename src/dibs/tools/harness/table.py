@@ -1,4 +1,4 @@
-"""A verdict as a table: a line for each figure, and whether the promise behind it was kept. Pure."""
+"""Formats a verdict as a table: a line for each figure, and whether its guarantee held. No I/O."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _BROKEN = "1;31"
 
 
 class Line(msgspec.Struct, frozen=True):
-    """A line of the table. `is_kept` is None where nothing is promised."""
+    """A line of the table. `is_kept` is None if the figure has no guarantee."""
 
     name: str
     value: str

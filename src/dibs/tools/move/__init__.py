@@ -1,5 +1,5 @@
-"""Carrying jobs from one broker to another: `dibs move`.
+"""`dibs move`: moves jobs from one broker to another.
 
-`brokers/move_contract.py` defines the source and the target of a move; each broker does it in a file of
-its own. `mover.py` carries batches from one to the other, `tally.py` counts what it did.
+`brokers/move_contract.py` defines the source and the target of a move; each broker implements them separately.
+`mover.py` moves the batches, and `tally.py` counts them.
 """

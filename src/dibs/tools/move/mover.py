@@ -1,7 +1,7 @@
-"""The mover: batch by batch from one broker to the other, each job in the one, in the other, or in doubt and said so.
+"""Moves jobs between two brokers in batches. Each job is in the source, in the target, or reported as in doubt.
 
-It holds one batch at a time. Killed at any moment it leaves that batch doubtful for the next one, who asks the target
-which of it came; what the target can't tell is sent again, and named before it is.
+The mover holds one batch at a time. If it is killed, that batch is doubtful, and the next mover asks the target which
+of its jobs arrived. A job that the target cannot confirm is reported and then sent again.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from dibs.errors import BrokerError, HandoverUncertain, UsageError
 from dibs.tools.move.schedules import move_schedules
 from dibs.tools.move.tally import MoveCounts, Refused
 
-#: Ready ones a second time: what was delayed may have become ready while the delayed were on their way.
+#: "ready" appears twice, because delayed jobs may become ready while the delayed jobs are being moved.
 _ORDER: tuple[MoveState, ...] = ("ready", "delayed", "ready", "dead")
-#: Seconds between looks at the source, where it is waited for.
+#: Seconds between polls of the source, while waiting for it.
 _PAUSE = 0.5
 
 
 class Mover:
-    """Carries jobs between two brokers, once."""
+    """Performs one move between two brokers."""
 
     def __init__(
         self,
@@ -34,17 +34,17 @@ class Mover:
         on_doubt: Callable[[Sequence[MoveItem]], None],
         on_progress: Callable[[MoveCounts], None],
     ) -> None:
-        """Touch nothing yet.
+        """Prepare the move without touching either broker.
 
         Args:
-            origin: where the jobs are.
-            target: where they are to be.
-            types: how queues are to be made in the target, where that is known.
-            on_doubt: is called with pieces before they are sent, perhaps a second time.
-            on_progress: is called after each batch.
+            origin: the source broker.
+            target: the target broker.
+            types: the settings for queues that are created in the target, where they are known.
+            on_doubt: called before items are sent that may have been sent already.
+            on_progress: called after each batch.
 
         Raises:
-            UsageError: one of the two is no place that other processes see.
+            UsageError: one of the brokers exists only inside one process.
         """
         for broker in (origin, target):
             if not isinstance(broker, Movable):
@@ -57,7 +57,7 @@ class Mover:
         self.tally = MoveCounts()
 
     def stop(self) -> None:
-        """End after the batch that is under way. May be called from a signal handler."""
+        """Stop after the current batch. May be called from a signal handler."""
         self._stopped.set()
 
     @property
@@ -66,7 +66,7 @@ class Mover:
         return self._stopped.is_set()
 
     def look(self, names: Collection[str]) -> tuple[dict[str, dict[MoveState, int | None]], dict[str, int | None]]:
-        """Return what there is to carry, by queue and state, and how many jobs of each queue are running.
+        """Return the number of jobs to move, by queue and state, and the number of running jobs, by queue.
 
         Raises:
             UnknownQueue: one of `names` does not exist.
@@ -78,16 +78,16 @@ class Mover:
             return queues, source.running(queues)
 
     def run(self, names: Collection[str], *, waits: bool = False, follows: bool = False) -> None:
-        """Carry all that waits, is delayed or is dead.
+        """Move all ready, delayed and dead jobs.
 
         Args:
-            names: of the queues that are meant; empty: all that the source can list.
-            waits: go on until nothing of these queues is running in the source.
-            follows: go on until `stop`.
+            names: the selected queues. If empty, all queues that the source can list.
+            waits: continue until no job of these queues is running in the source.
+            follows: continue until `stop`.
 
         Raises:
-            BrokerError: it can't go on. All that was not carried is in the source, or in `MoveCounts.in_doubt`.
-            UnknownQueue, UsageError: as `look` does; and what runs is to be waited for but can't be counted.
+            BrokerError: the move cannot continue. Each unmoved job is in the source or in `MoveCounts.in_doubt`.
+            UnknownQueue, UsageError: as for `look`. Also if `waits` is set and the source cannot count running jobs.
         """
         with closing(_source(self._origin)) as source, closing(_sink(self._target)) as sink:
             _check_apart(self._origin, source, sink)
@@ -111,9 +111,9 @@ class Mover:
                 was_running = waits and any(source.running(queues).values())
                 if self._round(source, sink, queues) or not (waits or follows):
                     return
-                # What a worker has before or after the round may come back behind its walk. What one took and
-                # gave back meanwhile is seen neither time, so there is a last round that carries nothing: it is
-                # too short for that.
+                # A job that a worker holds before or after the round may be requeued where the round has already
+                # passed. A job that is taken and requeued during the round appears in neither count. So the move
+                # ends only after a round that moves nothing, which is too short for that to happen.
                 is_over = not (follows or was_running or self.tally.total > carried)
                 if is_over and not any(source.running(queues).values()):
                     return
@@ -122,7 +122,7 @@ class Mover:
                 self.tally.schedules += move_schedules(self._origin, self._target, queues, copies_declared=False)
 
     def _round(self, source: MoveSource, sink: MoveSink, queues: Sequence[str]) -> bool:
-        """Carry what is there now; tell whether to stop."""
+        """Move the jobs that are in the source now. Return True if the mover must stop."""
         for state in _ORDER:
             with closing(source.take(queues, state)) as batches:
                 for pieces in batches:
@@ -132,7 +132,7 @@ class Mover:
         return self.is_stopped
 
     def _pause_alike(self, queues: Sequence[str]) -> None:
-        """Pause in the target what is paused in the source, before anything of it can start there."""
+        """Copy the source's pauses to the target, before any job of those queues can start there."""
         for info in self._origin.queues(queues):
             if info.is_paused and info.name in queues:
                 self._target.pause(info.name)
@@ -152,7 +152,7 @@ class Mover:
     def _settle_doubts(
         self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None
     ) -> Sequence[MoveItem]:
-        """Let go of those that are in the target already; return the others, and name those that may be."""
+        """Delete the items that the target already has from the source. Return the rest; report uncertain ones."""
         doubtful = [piece for piece in pieces if piece.is_doubtful]
         if not doubtful:
             return pieces
@@ -180,7 +180,7 @@ class Mover:
             self._finish(source, sink, [piece for piece in pieces if piece.id not in error.ids], state)
             raise
         except BrokerError:
-            raise  # nothing was stored: it goes back
+            raise  # nothing was stored, so the source restores the items
         except BaseException:
             self._leave(source, pieces)
             raise
@@ -189,7 +189,7 @@ class Mover:
     def _refuse(
         self, source: MoveSource, pieces: Sequence[MoveItem], refused: Mapping[str, str]
     ) -> Sequence[MoveItem]:
-        """Leave the refused pieces in the source and report them. Return the others."""
+        """Leave the refused items in the source and report them. Return the others."""
         for piece in pieces:
             if piece.id in refused:
                 self.tally.refused[piece.id] = Refused(piece.id, piece.message.queue, refused[piece.id])
@@ -209,7 +209,7 @@ class Mover:
         self.tally.count(self.tally.moved, stored, state)
 
     def _let_go(self, source: MoveSource, sink: MoveSink, stored: Sequence[MoveItem]) -> None:
-        """Remove from the source what the target has, and carry along that it was cancelled meanwhile."""
+        """Delete stored items from the source, and forward any cancellations that were requested meanwhile."""
         if cancelled := source.let_go(stored):
             self._target.cancel(cancelled)
         sink.forget(stored)
@@ -219,7 +219,7 @@ class Mover:
         self.tally.in_doubt += [piece.id for piece in pieces]
 
     def _make_queues(self, pieces: Sequence[MoveItem]) -> None:
-        """Make the queues that pieces go to; one of plain messages as strangers make theirs."""
+        """Create the target's queues. A queue of plain messages is classic, as other programs declare it."""
         for piece in pieces:
             name = piece.message.queue
             if name not in self._made:
@@ -234,7 +234,7 @@ def _check_apart(origin: Broker, source: MoveSource, sink: MoveSink) -> None:
 
 
 def _source(broker: Broker) -> MoveSource:
-    assert isinstance(broker, Movable)  # checked when the mover was made
+    assert isinstance(broker, Movable)  # checked in `Mover.__init__`
     return broker.source()
 
 

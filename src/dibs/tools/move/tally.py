@@ -1,4 +1,4 @@
-"""What a move has done so far: counts by queue and state, and the ids of those that need a word."""
+"""The progress of a move: counts by queue and state, and the ids of the jobs that must be reported."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ STATES: tuple[MoveState, ...] = ("ready", "delayed", "dead")
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """A message that the target can't take. It stays in the source."""
+    """A message that the target cannot store. It stays in the source."""
 
     id: str
     queue: str
@@ -26,13 +26,13 @@ class MoveCounts:
     """Counts what one mover does."""
 
     def __init__(self) -> None:
-        #: Stored in the target and gone from the source, by queue and state.
+        #: Stored in the target and deleted from the source, by queue and state.
         self.moved: Counter[tuple[str, MoveState]] = Counter()
-        #: Found in the target, where a mover that died had brought them; gone from the source now.
+        #: Already stored in the target by a mover that died, and now deleted from the source.
         self.arrived: Counter[tuple[str, MoveState]] = Counter()
-        #: Sent though nobody can tell whether a mover that died had sent them.
+        #: Sent, although a mover that died may have sent them already.
         self.possibly_twice: list[str] = []
-        #: Nobody can tell whether the target has them: the next run looks.
+        #: It is unknown whether the target has these jobs. The next run checks.
         self.in_doubt: list[str] = []
         #: The names of the moved schedules.
         self.schedules: list[str] = []
@@ -40,20 +40,20 @@ class MoveCounts:
 
     @property
     def total(self) -> int:
-        """How many were carried in all."""
+        """The total number of moved jobs."""
         return self.moved.total() + self.arrived.total()
 
     def count(
         self, counter: Counter[tuple[str, MoveState]], pieces: Sequence[MoveItem], state: MoveState | None
     ) -> None:
-        """Count pieces of that state; None: of whatever state each has."""
+        """Count items under `state`. With None, count each item under its own state."""
         counter.update((piece.message.queue, state or state_of(piece)) for piece in pieces)
 
     def rows(self, queues: dict[str, Any]) -> list[dict[str, Any]]:
-        """Return a line for each of these queues and states that anything was carried of, or is left.
+        """Return a row for each of these queues and states that has moved or remaining messages.
 
         Args:
-            queues: how many messages of each state are in the source now, by queue.
+            queues: the number of messages now in the source, by queue and state.
         """
         return [
             {
@@ -69,7 +69,7 @@ class MoveCounts:
 
 
 def state_of(piece: MoveItem) -> MoveState:
-    """Return the state in which a piece will be stored, but for the time that it takes."""
+    """Return the state in which an item will be stored, ignoring that it may become due during the move."""
     if piece.letter is not None:
         return "dead"
     return "ready" if piece.message.due is None else "delayed"
