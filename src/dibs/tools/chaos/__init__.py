@@ -1,1 +1,1 @@
-"""`dibs chaos`: processes killed at random on a broker of the user's, and the account of what became of every job."""
+"""`dibs chaos`: kills random processes that use the user's broker, and accounts for every job."""

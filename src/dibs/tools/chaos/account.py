@@ -1,4 +1,4 @@
-"""What the evidence says of each job, as it comes in. Pure: knows no process and no broker."""
+"""Collects the recorded events of each job as they arrive. It uses no process and no broker."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ class RecordedRun(msgspec.Struct, frozen=True):
     worker: int
     pid: int
     start: float
-    #: When it ended by itself, well or not; None: it was cut off, or goes on.
+    #: When the run returned or failed. None if it was interrupted or is still running.
     end: float | None = None
-    #: It came to its end.
+    #: The run completed successfully.
     is_full: bool = False
     #: When it last recorded that it was still running.
     pulse: float | None = None
 
 
 class Account:
-    """What producers were told and executors did, of one run of chaos."""
+    """The producers' confirmations and the executors' runs, for one run of `dibs chaos`."""
 
     def __init__(self, run: str) -> None:
         self._prefix = f"{run}."
-        #: The beginning of the ids of jobs that come before all others, and how many runs of those have ended.
+        #: The id prefix of the jobs that run before all others, and the number of their completed runs.
         self.first = f"{run}-first"
         self.firsts = 0
         #: When a task last showed that a key is not blocked, by the key's name.
@@ -38,26 +38,26 @@ class Account:
         #: When each confirmed call of the unique task began. It may have been merged, so it is not in `told`.
         self.called: dict[str, float] = {}
         self._calling: dict[str, float] = {}
-        #: When a producer had been told that the job is stored.
+        #: When a producer got the confirmation that the job is stored.
         self.told: dict[str, float] = {}
-        #: Of these the producer was told that nobody knows.
+        #: The jobs whose enqueue reported an uncertain result.
         self.uncertain: set[str] = set()
-        #: Of these the producer was told that nothing was stored.
+        #: The jobs whose enqueue reported that nothing was stored.
         self.refused: set[str] = set()
         #: Each job's runs, in order of time.
         self.runs: dict[str, list[RecordedRun]] = {}
         self.done: set[str] = set()
-        #: Workers of which an executor came up, and the process ids of all executors that did.
+        #: The workers with an executor that has started, and the process ids of all executors that have started.
         self.ready: set[int] = set()
         self.came_up: set[int] = set()
-        #: When a producer was last told that a job is stored.
+        #: When a producer last got a confirmation.
         self.last_told = 0.0
         #: Grows with each job that is stored and each run that ends.
         self.progress = 0
         self._open: dict[str, RecordedRun] = {}
 
     def add(self, events: Iterable[Event]) -> None:
-        """Take in what was written since; jobs of other runs of chaos are left out."""
+        """Add new events. Jobs of other runs of `dibs chaos` are ignored."""
         for event in events:
             if event.kind == "ready":
                 self.ready.add(event.number)
@@ -106,10 +106,10 @@ class Account:
     def _put(self, run: RecordedRun) -> None:
         runs = self.runs.setdefault(run.job, [])
         runs.append(run)
-        runs.sort(key=lambda one: one.start)  # what was begun by different processes may be read out of order
+        runs.sort(key=lambda one: one.start)  # the events of different processes may be read out of order
 
     def busy(self, pids: Collection[int]) -> set[int]:
-        """Return which of these living executors are in the middle of a job."""
+        """Return the live executors among `pids` that are running a job."""
         return {run.pid for run in self._open.values()}.intersection(pids)
 
     def open_for(self, dead: Collection[str]) -> list[str]:
@@ -117,16 +117,16 @@ class Account:
         return [job for job in self.told if job not in self.done and job not in dead]
 
     def in_doubt(self, dead: Collection[str]) -> set[str]:
-        """Return the jobs that may be stored or are, without the producer's being told so."""
+        """Return the jobs that are or may be stored, although their producer got no confirmation."""
         seen = {job for job in (*self.runs, *dead) if job.startswith(self._prefix)}
         return self.uncertain | (seen - self.told.keys() - self.called.keys() - self.refused)
 
     def cuts(self, job: str) -> int:
-        """Return how many runs of a job were cut off."""
+        """Return the number of interrupted runs of a job."""
         return sum(run.end is None for run in self.runs.get(job, ()))
 
     def story(self, job: str, begin: float) -> str:
-        """Tell what is known of a job, for people; times are seconds from `begin`."""
+        """Describe a job's history for the report. Times are seconds since `begin`."""
         at = self.told.get(job, self.called.get(job))
         told = "never confirmed" if at is None else f"stored at {at - begin:.3f} s"
         parts = [f"{told}, {len(self.runs.get(job, ()))} runs"]

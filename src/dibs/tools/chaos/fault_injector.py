@@ -1,4 +1,4 @@
-"""Does to the processes what the plan says, to whom of the living it can, and writes down whom it hit and when."""
+"""Injects the planned faults into live processes, and records which processes it hit and when."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ T = TypeVar("T")
 
 
 class Strike(msgspec.Struct, frozen=True):
-    """A fault as it was made."""
+    """A fault that was injected."""
 
     kind: FaultKind
     #: The moment right before the signal.
     at: float
-    #: Executors that it killed, or that died of it.
+    #: The executors that the fault killed, directly or indirectly.
     pids: frozenset[int] = frozenset()
-    #: When it was over, for what lasts.
+    #: When the fault ended, if it has a duration.
     until: float | None = None
 
 
 class FaultInjector:
-    """Makes faults. Prefers those to whom it makes a difference: who is in the middle of a job."""
+    """Injects faults. It prefers processes that are running a job, where a fault matters."""
 
     def __init__(self, crew: Processes, server: Server, account: Account) -> None:
         self._crew = crew
@@ -44,7 +44,7 @@ class FaultInjector:
         return dict(Counter(strike.kind for strike in self.strikes))
 
     def strike(self, fault: Fault) -> None:
-        """Make a fault; where there is nobody whom it could hit, none is made and none is counted."""
+        """Inject a fault. If there is no process to hit, the fault is skipped and not counted."""
         made = self._make(fault)
         if made is not None:
             self.strikes.append(made)
@@ -69,7 +69,7 @@ class FaultInjector:
                 return struck
             case "broker":
                 if self._server.is_down:
-                    return None  # it is still coming back
+                    return None  # it is still restarting
                 self._server.kill(pause=fault.pause)
                 return Strike("broker", time.monotonic())
             case _:
@@ -81,8 +81,8 @@ class FaultInjector:
 
     def _kill_executor(self, fault: Fault) -> Strike | None:
         crew = self._crew
-        # A worker whose first executor dies while it imports the app takes the app for broken, and ends: no fault of
-        # the queue's. So only those are hit that have come up.
+        # If a worker's first executor dies while importing the app, the worker considers the app broken and exits.
+        # That is not a fault of the queue, so only executors that have finished starting are killed.
         there = {pid: worker for worker in crew.workers for pid in crew.executors(worker)}
         pids = {pid: worker for pid, worker in there.items() if pid in self._account.came_up}
         pid = _pick(fault, sorted(self._account.busy(pids)) or sorted(pids))

@@ -48,7 +48,7 @@ async def fill(key: int, place: int) -> None:
 
 
 def gated_call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
-    """Return the task and the arguments for an order, with its limit and its unique key if it has any."""
+    """Return the task and the arguments for a planned job, with its limit and its unique key if it has any."""
     if order.key is None:
         return call_of(order)
     if order.unique_key is not None:

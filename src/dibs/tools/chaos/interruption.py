@@ -1,4 +1,4 @@
-"""Being ended early: the first signal is noted and takes effect where nothing is half done, a second one at once."""
+"""Handles interruption. The first signal takes effect at the next safe point, and a second one immediately."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from types import FrameType, TracebackType
 
 
 class Aborted(Exception):
-    """The user ended it."""
+    """The user interrupted the run."""
 
 
 class Interruption:
-    """Notes SIGINT, SIGTERM and SIGHUP. Use it as a context. What nohup ignores stays ignored."""
+    """A context manager that records SIGINT, SIGTERM and SIGHUP. A signal that nohup ignores stays ignored."""
 
     def __init__(self) -> None:
-        #: The signal that came first.
+        #: The first signal that arrived.
         self.number: int | None = None
 
     def __enter__(self) -> Interruption:
@@ -30,11 +30,7 @@ class Interruption:
             signal.signal(number, handler)
 
     def check(self) -> None:
-        """Raise if a signal came.
-
-        Raises:
-            Interrupted: one did.
-        """
+        """Raise `Aborted` if a signal has arrived."""
         if self.number is not None:
             raise Aborted
 

@@ -47,7 +47,7 @@ class LimitReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Span(NamedTuple):
-    """A time in which a job certainly ran."""
+    """An interval in which a job certainly ran."""
 
     start: float
     end: float

@@ -13,12 +13,12 @@ from dibs.tools.chaos.plan import PlannedJob, order_id
 
 #: The workers that must be up, so that several still compete for the keys after a kill.
 _WORKERS = 3
-#: So many faults need so many completed limited jobs. With two in a row, some kills hit a takeover.
+#: Every `_FAULTS` faults require `_JOBS` completed limited jobs. With two faults in a row, some kills hit a takeover.
 _FAULTS, _JOBS = 2, 10
 
 
 class FaultThrottle:
-    """Decides for each fault whether it is made."""
+    """Decides for each fault whether it is injected."""
 
     def __init__(self, account: Account, orders: Mapping[str, PlannedJob]) -> None:
         self._account = account
@@ -27,7 +27,7 @@ class FaultThrottle:
         self._done: deque[int] = deque(maxlen=_FAULTS)
 
     def admit(self, ready_workers: int) -> bool:
-        """Tell whether a fault may be made now, and count it if so."""
+        """Return True if a fault may be injected now, and count it if so."""
         done = sum(self._orders[order_id(job)].key is not None for job in self._account.done)
         if self._done and (ready_workers < _WORKERS or (len(self._done) == _FAULTS and done < self._done[0] + _JOBS)):
             return False

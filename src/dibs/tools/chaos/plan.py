@@ -1,6 +1,6 @@
-"""What is handed over, and who is killed, when: a pure function of the seed.
+"""The plan of a run, as a pure function of the seed: which jobs are enqueued, which processes are killed, and when.
 
-How the processes interleave is not, so two runs of one seed differ in what a kill hits.
+The seed does not determine how the processes interleave, so a kill may hit different work in two runs.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ KEYS, LIMIT = 20, 2
 
 K = TypeVar("K", bound=str)
 
-#: What a job does. `flaky` fails at its first run; `hopeless` always, so that it ends among the dead. `killer` kills
-#: its executor once; `poison` each time.
+#: What a job does. `flaky` fails on its first run. `hopeless` always fails, so it becomes a dead letter. `killer`
+#: kills its executor once, and `poison` kills it on every run.
 Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison"]
-#: What is done to the processes. `session`: a supervisor and its executors at once. `stop`: SIGTERM to a supervisor.
-#: `freeze`: SIGSTOP to one, for a while. `everybody`: all workers and producers at once. `owner`: the supervisor that
-#: coordinates unique and limited jobs on RabbitMQ.
+#: The kinds of fault. `session` kills a supervisor and its executors at once. `stop` sends SIGTERM to a supervisor.
+#: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `owner`
+#: kills the supervisor that coordinates unique and limited jobs on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
 
 #: How many of 400 jobs are of each kind.
@@ -38,31 +38,31 @@ _FAULTS: dict[FaultKind, int] = {
 }  # fmt: skip
 #: With `--limits`, these are added.
 _LIMIT_FAULTS: dict[FaultKind, int] = {"owner": 3}
-#: Seconds that a job takes at least and at most.
+#: The minimum and maximum duration of a job, in seconds.
 _LENGTHS: dict[Kind, tuple[float, float]] = {"medium": (0.01, 0.08), "long": (1.0, 3.0), "async": (0.01, 0.08)}
-#: How an executor may die of its job.
+#: The ways in which a job can kill its executor.
 DEATHS = ("exit", "segfault", "sigkill")
-#: One job in so many is delayed, by so many seconds at least and at most.
+#: One job in `_DELAYED` is delayed. The other two values bound the delay, in seconds.
 _DELAYED, _SHORTEST_DELAY, LONGEST_DELAY = 10, 0.2, 2.0
-#: One hand-over in so many is a batch, of so many jobs at least and at most.
+#: One enqueue in `_BATCHED` is a batch. `_BATCHES` is its minimum and maximum size.
 _BATCHED, _BATCHES = 10, (2, 20)
-#: The part of the time in which jobs are handed over.
+#: The fraction of the run's duration in which jobs are enqueued.
 _PRODUCING = 0.9
-#: Seconds between two kills of the broker, which needs some to come back.
+#: Seconds between two kills of the broker, which needs time to restart.
 BROKER_EVERY = 20.0
 #: The weights of a job's key: the one whose turn it is, any one, or none. Equal weights would rarely fill a key.
 _KEY_WEIGHTS = (7, 2, 1)
-#: There is one unique key per so many jobs. It gets so many calls, within so many seconds.
+#: There is one unique key per `_JOBS_PER_UNIQUE` jobs. It gets `_CALLS` calls within `_CALLING` seconds.
 _JOBS_PER_UNIQUE, _CALLS, _CALLING = 25, 5, 0.1
 
 
 class PlannedJob(msgspec.Struct, frozen=True):
-    """One job that is to be handed over."""
+    """One job to enqueue."""
 
     kind: Kind
-    #: How long it takes.
+    #: The job's duration.
     seconds: float
-    #: How it kills its executor, or fails; empty where it does neither.
+    #: How the job kills its executor or fails. Unused if it does neither.
     how: str
     delay: float | None
     #: Its key of the limit, and its unique key.
@@ -71,23 +71,23 @@ class PlannedJob(msgspec.Struct, frozen=True):
 
 
 class PlannedBatch(msgspec.Struct, frozen=True):
-    """Jobs that one producer hands over in one call."""
+    """Jobs that one producer enqueues in one call."""
 
     number: int
-    #: When, in seconds from the beginning.
+    #: Seconds since the start of the run.
     at: float
     orders: tuple[PlannedJob, ...]
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """Something that is done to the processes."""
+    """A planned fault."""
 
-    #: When, in seconds from the beginning.
+    #: Seconds since the start of the run.
     at: float
     kind: FaultKind
-    #: Chooses among those that it may hit: from 0 to below 1.
+    #: Selects one of the possible targets: at least 0 and less than 1.
     pick: float
-    #: Seconds until what was killed is started again, or what was frozen goes on.
+    #: Seconds until a killed process is restarted, or a frozen one resumes.
     pause: float
 
 
@@ -99,9 +99,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     seed: int
-    #: How many jobs are handed over.
+    #: The number of jobs to enqueue.
     jobs: int
-    #: How long faults are made.
+    #: How long faults are injected.
     seconds: float
     #: Whether the broker is killed too.
     hits_broker: bool = False
@@ -115,7 +115,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption(f"--seconds {self.seconds:g}: must be from 5 to 86400.")
 
     def handovers(self, producer: int) -> list[PlannedBatch]:
-        """Return what a producer, from 1, hands over, in order of time."""
+        """Return the batches that a producer enqueues, in order of time. Producers are numbered from 1."""
         dice = random.Random(f"{self.seed} producer {producer}")
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
         kinds = _deal(dice, _JOBS)
@@ -145,7 +145,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
                     yield at, (order,)
 
     def faults(self) -> list[Fault]:
-        """Return what is done to the processes, in order of time: about one thing a second."""
+        """Return the faults in order of time, about one per second."""
         dice = random.Random(f"{self.seed} faults")
         kinds = _deal(dice, _FAULTS | _LIMIT_FAULTS if self.limits else _FAULTS)
         faults = [_fault(dice, at, next(kinds)) for at in _spread(dice, self.seconds, 1.0, 1.0)]
@@ -155,17 +155,17 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def order_id(job: str) -> str:
-    """Return the part of a job's id that names its order."""
+    """Return the part of a job's id that identifies its `PlannedJob`."""
     return job.rpartition(".")[0]
 
 
 def job_id(run: str, producer: int, handover: PlannedBatch, index: int, attempt: int) -> str:
-    """Return the id of a job: of which run of chaos, whose, and at which try to hand it over."""
+    """Return a job's id, made of the run, the producer, the job's place in the plan, and the enqueue attempt."""
     return f"{run}.{producer}.{handover.number}.{index}.{attempt}"
 
 
 def orders_by_id(plan: Plan, run: str) -> dict[str, PlannedJob]:
-    """Return each order by the beginning of its job's id, to which only the try is added."""
+    """Return each planned job by the prefix of its id, which lacks only the enqueue attempt."""
     return {
         order_id(job_id(run, producer, handover, index, 0)): order
         for producer in range(1, PRODUCERS + 1)
@@ -175,7 +175,7 @@ def orders_by_id(plan: Plan, run: str) -> dict[str, PlannedJob]:
 
 
 def _deal(dice: random.Random, counts: dict[K, int]) -> Iterator[K]:
-    """Yield kinds for ever, deck by shuffled deck, so that none is rare by chance."""
+    """Yield kinds endlessly from shuffled decks, so that no kind is rare by chance."""
     while True:
         deck = [kind for kind, count in counts.items() for _ in range(count)]
         dice.shuffle(deck)
@@ -199,7 +199,7 @@ def _fault(dice: random.Random, at: float, kind: FaultKind) -> Fault:
 
 
 def _spread(dice: random.Random, seconds: float, every: float, part: float) -> Iterator[float]:
-    """Yield moments: one at random in the first `part` of each `every` seconds."""
+    """Yield one random time in the first `part` of each interval of `every` seconds."""
     count = max(1, int(seconds / every))
     step = seconds / count
     for number in range(count):

@@ -19,7 +19,7 @@ from dibs.tools.chaos.tasks import app
 
 
 class Probes:
-    """One job for each unique key of these orders, and enough jobs to fill each key of the limit."""
+    """One job for each unique key of the planned jobs, and enough jobs to fill each key of the limit."""
 
     def __init__(self, account: Account, orders: Collection[PlannedJob]) -> None:
         self._account = account
@@ -37,12 +37,12 @@ class Probes:
         return [name for name in (*self._keys, *self._unique) if self._account.free.get(name, 0.0) < since]
 
     def run(self) -> bool:
-        """Enqueue the probes if that has not been done, and tell whether all have ended."""
+        """Enqueue the probes if that has not been done. Return True if all of them have ended."""
         self._since = self._since or time.monotonic()
         if not self._is_enqueued:
             calls = [fill.prepare(key, place) for key in self._keys.values() for place in range(LIMIT)]
             unique = (gated_call_of(replace(order, seconds=0.0)) for order in self._unique.values())
-            with suppress(BrokerError):  # it has not restarted yet
+            with suppress(BrokerError):  # the broker has not restarted yet
                 app.enqueue_many(calls + [task.prepare(*args) for task, args in unique])
                 self._is_enqueued = True
         return not self.blocked

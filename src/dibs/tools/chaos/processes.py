@@ -1,4 +1,4 @@
-"""The processes: workers of every form and producers, each started anew when it is gone."""
+"""Runs the workers, of every kind, and the producers. Each process is restarted when it is gone."""
 
 from __future__ import annotations
 
@@ -23,37 +23,37 @@ WORKERS = {
     3: ("app", 2, 4),
     4: ("app", 1, 4),
 }
-#: Seconds that a worker's running jobs get when it is told to stop: less than the longest job takes.
+#: The workers' grace period in seconds. It is shorter than the longest job.
 _GRACE = 2.0
-#: Seconds that workers get to end in order: their grace, and some for a busy machine.
+#: Seconds that workers get to shut down cleanly: the grace period, plus a margin for a busy machine.
 _END_TIMEOUT = 20.0
-#: What a worker's log says once it works.
+#: A worker logs this when it is ready.
 _READY = "worker ready"
-#: What it says when the worker becomes the gate's owner on RabbitMQ.
+#: A worker logs this when it becomes the gate's owner on RabbitMQ.
 _ELECTED = "coordinates unique and limited jobs"
-#: Seconds before a process that ended by itself is started again.
+#: Seconds before a process that exited by itself is restarted.
 _PAUSE = 0.5
 
 
 class Post(NamedTuple):
-    """Whose place it is."""
+    """The role of a process, such as worker 2. A restarted process takes over the same post."""
 
     kind: str
     number: int
 
 
 class UnexpectedExit(msgspec.Struct, frozen=True):
-    """The end of a process that nobody had asked for, or not in this way."""
+    """A process exited without being asked to, or did not shut down cleanly."""
 
     who: str
     at: float
     code: int
-    #: Its last words.
+    #: The end of its output.
     said: str
 
 
 class Processes:
-    """Keeps every post filled. Whoever makes one calls `kill_all` at the end."""
+    """Keeps a process running in every post. The caller must call `kill_all` at the end."""
 
     def __init__(self, directory: Path, evidence: Path, url: str, *, has_limits: bool = False) -> None:
         self._module = "dibs.tools.chaos.gated_tasks" if has_limits else "dibs.tools.chaos.tasks"
@@ -63,55 +63,55 @@ class Processes:
         self._brief: Brief | None = None
         self._started = 0
         self._living: dict[Post, Process] = {}
-        #: When a post that is empty is to be filled.
+        #: When to start a process in each empty post.
         self._due: dict[Post, float] = {}
-        #: Those that were told to end.
+        #: The posts whose processes were asked to stop.
         self._told: set[Post] = set()
-        #: Frozen ones, and until when.
+        #: When each frozen process resumes.
         self._frozen: dict[Post, float] = {}
         self.surprises: list[UnexpectedExit] = []
 
     def kill_all(self) -> None:
-        """Kill what is left, and start nothing any more."""
+        """Kill the remaining processes, and cancel all restarts."""
         self._due.clear()
         for process in self._living.values():
             process.kill()
         self._living.clear()
 
     def start_workers(self) -> None:
-        """Fill the workers' posts."""
+        """Start all workers."""
         for number in WORKERS:
             self._start(Post("worker", number))
 
     def start_producers(self, brief: Brief) -> None:
-        """Fill the producers' posts."""
+        """Start all producers."""
         self._brief = brief
         for number in range(1, PRODUCERS + 1):
             self._start(Post("producer", number))
 
     @property
     def workers(self) -> list[Post]:
-        """Workers that live."""
+        """The live workers."""
         return sorted(post for post in self._living if post.kind == "worker")
 
     @property
     def producers(self) -> list[Post]:
-        """Producers that live."""
+        """The live producers."""
         return sorted(post for post in self._living if post.kind == "producer")
 
     @property
     def is_producing(self) -> bool:
-        """Whether a producer has not come to the end of its plan."""
+        """Whether any producer has not finished its plan."""
         return any(post.kind == "producer" for post in (*self._living, *self._due))
 
     def find_owner(self) -> Post | None:
-        """Return the living worker that was elected last, if any. Log lines begin with their time."""
+        """Return the live worker that was elected last, if any. Log lines begin with their time."""
         lines = ((line, post) for post in self.workers for line in self._living[post].said().splitlines())
         elections = [(line, post) for line, post in lines if _ELECTED in line]
         return max(elections)[1] if elections else None
 
     def is_busy(self, account: Account) -> bool:
-        """Tell whether an executor is in the middle of a job."""
+        """Return True if any executor is running a job."""
         return bool(account.busy([pid for worker in self.workers for pid in self.executors(worker)]))
 
     def count_ready(self, account: Account) -> int:
@@ -119,7 +119,7 @@ class Processes:
         return sum(not account.came_up.isdisjoint(self.executors(worker)) for worker in self.workers)
 
     def is_frozen(self, post: Post) -> bool:
-        """Tell whether a process stands still."""
+        """Return True if the process is suspended."""
         return post in self._frozen
 
     def executors(self, worker: Post) -> list[int]:
@@ -130,17 +130,17 @@ class Processes:
         except (FileNotFoundError, ProcessLookupError):
             return []
 
-    # What is done to them
+    # Faults
 
     def kill(self, post: Post, *, pause: float) -> None:
-        """Kill a process (SIGKILL); its post is filled again after so many seconds."""
+        """Kill a process (SIGKILL). It is restarted after `pause` seconds."""
         self._living.pop(post).kill()
         self._due[post] = time.monotonic() + pause
         self._frozen.pop(post, None)
         self._told.discard(post)
 
     def kill_executors(self, worker: Post, pids: list[int]) -> None:
-        """Kill executors (SIGKILL) that were this worker's a moment ago, and no stranger who has their number now."""
+        """Kill these executors of a worker (SIGKILL). A pid that an unrelated process has reused is skipped."""
         parent = self._living[worker].pid
         for pid in pids:
             try:
@@ -156,17 +156,17 @@ class Processes:
                 os.close(handle)
 
     def stop(self, post: Post) -> None:
-        """Tell a process to end in order (SIGTERM)."""
+        """Ask a process to shut down cleanly (SIGTERM)."""
         self._told.add(post)
         self._living[post].signal(signal.SIGTERM)
 
     def freeze(self, post: Post, *, until: float) -> None:
-        """Stop a process in its tracks (SIGSTOP); `tend` lets it go on at that time."""
+        """Suspend a process (SIGSTOP). `tend` resumes it at `until`."""
         self._living[post].signal(signal.SIGSTOP)
         self._frozen[post] = until
 
     def tend(self) -> None:
-        """Let go on what was frozen long enough, see who has ended, and fill the posts that are due."""
+        """Resume the frozen processes that are due, detect exits, and restart the processes that are due."""
         now = time.monotonic()
         for post in [post for post, until in self._frozen.items() if until <= now]:
             del self._frozen[post]
@@ -184,7 +184,7 @@ class Processes:
         self._told.discard(post)
         self._frozen.pop(post, None)
         if post.kind == "producer" and code == 0:
-            return  # it has handed over its part
+            return  # it has enqueued all its jobs
         self._due[post] = now + (0.0 if is_told else _PAUSE)
         if not (is_told and _is_in_order(process, code)):
             self.surprises.append(
@@ -192,7 +192,7 @@ class Processes:
             )
 
     def end(self) -> None:
-        """Let go on what is frozen, tell the workers to end, kill the producers, and wait for all."""
+        """Resume frozen processes, stop the workers, kill the producers, and wait for all of them."""
         for post in list(self._frozen):
             self._frozen[post] = 0.0
         self.tend()
@@ -230,7 +230,10 @@ class Processes:
 
 
 def _is_in_order(process: Process, code: int) -> bool:
-    """Tell whether a worker that was told to end did so. Before it listens it dies of SIGTERM, and holds nothing."""
+    """Return True if a stopped worker exited cleanly.
+
+    A worker that does not handle signals yet dies of SIGTERM. That is clean, because it holds no jobs.
+    """
     return code == 0 or (code == -signal.SIGTERM and _READY not in process.said())
 
 

@@ -1,7 +1,7 @@
-"""A producer: hands over its part of the plan, and writes down what it was told of each job.
+"""A producer: enqueues its part of the plan, and records the broker's answer for each job.
 
-`told` is written after `enqueue` returned, so it proves that the job was stored. Whoever is killed in between leaves
-a job in doubt: it may be done or not. One that takes a killed producer's place goes on behind its last hand-over.
+The event `told` is written after `enqueue` returns, so it proves that the job was stored. A kill in between leaves
+the job in doubt: it may or may not run. A restarted producer continues after its predecessor's last enqueue.
 """
 
 from __future__ import annotations
@@ -22,26 +22,26 @@ from dibs.tools.harness.event_log import Evidence
 _log = logging.getLogger("dibs.tools.chaos")
 
 _BRIEF = "DIBS_CHAOS_BRIEF"
-#: Seconds before what the broker refused is handed over again, under new ids.
+#: Seconds before refused jobs are enqueued again, with new ids.
 _PAUSE = 0.2
 
 
 class Brief(msgspec.Struct, frozen=True):
-    """What a producer is told."""
+    """The instructions for a producer."""
 
     plan: Plan
-    #: The beginning of every id of this run.
+    #: The prefix of every job id in this run.
     run: str
-    #: When it began, on the monotonic clock.
+    #: The start of the run, on the monotonic clock.
     begin: float
 
     def environment(self) -> dict[str, str]:
-        """Return the variable by which it is told."""
+        """Return the environment variable that passes these instructions to a producer."""
         return {_BRIEF: msgspec.json.encode(self).decode()}
 
 
 def produce(brief: Brief) -> None:
-    """Hand over what none of this producer's predecessors has tried to."""
+    """Enqueue the batches that no predecessor of this producer has attempted."""
     asked = {event.job for event in Evidence(PEN.directory).news() if event.kind == "ask"}
     for handover in brief.plan.handovers(PEN.number):
         key = f"{brief.run}.{PEN.number}.{handover.number}"
@@ -56,7 +56,7 @@ def produce(brief: Brief) -> None:
 
 
 def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
-    """Try once; tell whether the jobs are stored, or may be."""
+    """Try once to enqueue a batch. Return True if the jobs are or may be stored."""
     calls = []
     ids = [job_id(brief.run, PEN.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
@@ -74,7 +74,7 @@ def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
         _log.warning("in doubt: %s", error)
         PEN.write("uncertain", *error.ids)
         ids = [name for name in ids if name not in error.ids]
-    except BrokerError as error:  # of every other one the contract says that nothing was stored
+    except BrokerError as error:  # by the contract, every other error means that nothing was stored
         _log.warning("refused: %s", error)
         PEN.write("refused", *ids)
         return False

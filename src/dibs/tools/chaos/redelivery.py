@@ -1,4 +1,4 @@
-"""How long jobs that a kill cut off waited for their next start. Pure."""
+"""Measures how long jobs that a kill interrupted waited for their next start. No I/O."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
 from dibs.tools.chaos.server import Outage
 
-#: Seconds after a broker's return in which workers and producers find back to it.
+#: Seconds that workers and producers get to reconnect after the broker is back.
 SETTLING = 5.0
 
 
 class Waits(msgspec.Struct, frozen=True):
-    """Seconds from a death to the next start of the jobs that it cut off."""
+    """Seconds from a process's death to the next start of the jobs that it interrupted."""
 
     count: int
     median: float
@@ -26,18 +26,18 @@ class Waits(msgspec.Struct, frozen=True):
 
 
 class Wait(msgspec.Struct, frozen=True):
-    """That of one job."""
+    """The wait of one job."""
 
     strike: Strike
-    #: When it was started again.
+    #: When the job was started again.
     until: float
 
 
 def measure(account: Account, strikes: Sequence[Strike], outages: Sequence[Outage]) -> dict[str, Waits]:
-    """Return the waits by who died: `executor`, `worker`, and `disturbed`.
+    """Return the waits in three groups: `executor` and `worker`, by the process that died, and `disturbed`.
 
-    Disturbed are those during which the broker was gone, no worker was left, or one was frozen: it may have been the
-    one to notice.
+    A wait is disturbed if the broker was down during it, if no worker was left, or if a worker was frozen. The frozen
+    worker may have been the one that had to notice the death.
     """
     troubles = list(_troubles(account, strikes, outages))
     waits: dict[str, list[float]] = {"executor": [], "worker": [], "disturbed": []}
@@ -52,7 +52,7 @@ def measure(account: Account, strikes: Sequence[Strike], outages: Sequence[Outag
 
 
 def _waits(account: Account, strikes: Sequence[Strike]) -> Iterator[Wait]:
-    """Yield the wait of each run that a strike cut off, where its job was started again."""
+    """Yield the wait of each run that a fault interrupted, if its job was started again."""
     by_pid: dict[int, list[Strike]] = {}
     for strike in strikes:
         for pid in strike.pids:
@@ -61,10 +61,10 @@ def _waits(account: Account, strikes: Sequence[Strike]) -> Iterator[Wait]:
         for run in runs:
             if run.end is not None:
                 continue
-            # The first one after its start: a process id may be given again to a later executor.
+            # Take the first fault after the run's start: a later executor may reuse the process id.
             struck = next((one for one in by_pid.get(run.pid, ()) if one.at >= run.start), None)
             if struck is None:
-                continue  # it died of a job, or its worker handed it back
+                continue  # a job killed the executor, or the worker released the job
             until = next((one.start for one in runs if one.start > struck.at), None)
             if until is not None:
                 yield Wait(struck, until)

@@ -1,4 +1,4 @@
-"""The broker's own process, killed and started by commands that the user gave."""
+"""Kills and starts the broker's server with the user's commands."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ import msgspec
 
 from dibs.errors import BrokerError
 
-#: Seconds that the kill command gets before the start command follows though it has not ended, when all is over.
+#: At the end of a run, the seconds to wait for the kill command. The start command then runs in any case.
 _TIMEOUT = 60.0
-#: Seconds that the start command gets then to say that it failed. A server in the foreground never ends.
+#: Seconds that the start command then gets to report a failure. A server in the foreground never exits.
 _START_TIMEOUT = 5.0
 
 
 class Outage(msgspec.Struct, frozen=True):
-    """A time in which the broker was gone."""
+    """An interval in which the broker was down."""
 
     at: float
-    #: When a producer was first told again that a job is stored; None: not yet.
+    #: When a producer first got a confirmation again. None if that has not happened yet.
     until: float | None = None
 
 
 class Server:
-    """Kills the broker and starts it again. Never blocks: `tend` takes each step when its time has come.
+    """Kills and restarts the broker. Never blocks: `tend` takes each step when it is due.
 
-    The start command may return at once, or never (a server in the foreground): that the broker is back is told
-    by its taking jobs.
+    The start command may return immediately, or never (a server in the foreground). So the broker counts as back when
+    it accepts a job.
     """
 
     def __init__(self, kill: str | None, start: str | None, output: Path) -> None:
@@ -45,20 +45,20 @@ class Server:
 
     @property
     def is_down(self) -> bool:
-        """Whether it was killed and has not been seen at work again."""
+        """Whether the broker was killed and has not accepted a job since."""
         return bool(self.outages) and self.outages[-1].until is None
 
     def kill(self, *, pause: float) -> None:
-        """Run the kill command; the start command follows so many seconds after it has ended."""
+        """Run the kill command. The start command runs `pause` seconds after it has exited."""
         self.outages.append(Outage(time.monotonic()))
         self._pause, self._started = pause, None
         self._run(self._kill_command, self._on_killed)
 
     def tend(self, told: float) -> None:
-        """Take the next step, if it is time.
+        """Take the next step, if it is due.
 
         Args:
-            told: when a producer was last told that a job is stored.
+            told: when a producer last got the confirmation that a job is stored.
 
         Raises:
             BrokerError: a command failed.
@@ -74,7 +74,7 @@ class Server:
             self.outages[-1] = msgspec.structs.replace(self.outages[-1], until=told)
 
     def mend(self) -> None:
-        """Leave the user's broker as it was found: start it where it was killed.
+        """Leave the user's broker as it was found: restart it if it was killed.
 
         Raises:
             BrokerError: the command failed.
@@ -87,7 +87,7 @@ class Server:
             self._check(code)
 
     def _wait(self, timeout: float) -> int | None:
-        """Return how the running command ended; None: it has not, or there is none."""
+        """Return the command's exit code. None if it is still running after `timeout`, or if there is no command."""
         try:
             return None if self._running is None else self._running.wait(timeout)
         except subprocess.TimeoutExpired:

@@ -1,4 +1,4 @@
-"""The apps that the workers run: tasks that write down each of their runs, and fail or die as they are told."""
+"""The apps that the workers run. Their tasks record each run, and fail or crash as planned."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from dibs.tools.harness.event_log import EventWriter
 P = ParamSpec("P")
 R = TypeVar("R")
 
-#: Put before every name in the broker, so that nothing of anybody else's is touched.
+#: Prefixes every name in the broker, so that other applications' data is not touched.
 NAMESPACE = "dibs-chaos"
-#: Where plain functions wait, and where coroutines do.
+#: The queue for plain functions, and the queue for coroutines.
 PLAIN, ASYNC = "plain", "async"
-#: Retries come soon: nobody wants to wait for them.
+#: A short backoff, so that the run does not wait long for retries.
 SOON = Backoff(first=0.2, limit=1.0)
 #: Seconds between the records of a running job. They show how long a killed run lasted.
 PULSE = 0.05
 
-#: With a coroutine among its tasks, so its executors run everything on an event loop or beside it.
+#: This app has an async task, so its executors run every job on or beside an event loop.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
-#: Without, so its executors run one job at a time on their main thread, or several on threads.
+#: This app has none, so its executors run one job at a time on the main thread, or several on threads.
 plain_app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
 PEN = EventWriter.from_environment()
 
@@ -43,7 +43,7 @@ PEN = EventWriter.from_environment()
 @app.on_start
 @plain_app.on_start
 def get_ready() -> None:
-    """Write down that an executor is about to receive jobs."""
+    """Record that an executor is about to receive jobs."""
     PEN.write("ready")
 
 
@@ -58,7 +58,7 @@ def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
 
 @_task()
 def work(seconds: float) -> None:
-    """Take that long."""
+    """Sleep for `seconds`."""
     with _recorded() as run:
         for pause in _pulses(seconds, run):
             time.sleep(pause)
@@ -66,7 +66,7 @@ def work(seconds: float) -> None:
 
 @app.task(queue=ASYNC, backoff=SOON)
 async def awork(seconds: float) -> None:
-    """Take that long without blocking the loop."""
+    """Sleep for `seconds` without blocking the event loop."""
     with _recorded() as run:
         for pause in _pulses(seconds, run):
             await asyncio.sleep(pause)
@@ -74,7 +74,7 @@ async def awork(seconds: float) -> None:
 
 @_task()
 def flaky(how: str) -> None:
-    """Fail at the first run, by an exception or by asking for another one."""
+    """Fail on the first run, with an exception or by requesting a retry."""
     with _recorded():
         if current_job().attempt == 1:
             if how == "retry":
@@ -84,7 +84,7 @@ def flaky(how: str) -> None:
 
 @_task(retries=1)
 def hopeless() -> None:
-    """Fail always."""
+    """Fail on every run."""
     with _recorded():
         raise ValueError("Every run of this job fails.")
 
@@ -102,13 +102,13 @@ def killer(how: str) -> None:
 
 @_task()
 def poison(how: str) -> None:
-    """Kill the executor, always."""
+    """Kill the executor on every run."""
     with _recorded():
         _die(how)
 
 
 def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
-    """Return the task and the arguments that an order stands for."""
+    """Return the task and the arguments for a planned job."""
     match order.kind:
         case "async":
             return awork, (order.seconds,)
@@ -147,7 +147,7 @@ def _pulses(seconds: float, run: str) -> Iterator[float]:
 
 
 def _die(how: str) -> None:
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # nobody wants a hundred core files
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # avoids a hundred core files
     match how:
         case "exit":
             os._exit(7)

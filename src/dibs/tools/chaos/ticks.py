@@ -31,7 +31,7 @@ _QUEUE = "dibs-ticks"
 #: A run has about as many ticks as jobs, up to this number, or one per second.
 _TICKS = 1050
 _SECOND = 1000
-#: Only the oldest job of a full catch-up is enqueued so many ms late.
+#: Only the oldest job of a full catch-up is enqueued this late, in ms.
 _FULL_CATCH_UP = (CATCH_UP["all"] - 1) * _SECOND
 #: Jobs that are received at once, seconds of silence that end a count, and the longest count.
 _BATCH, _SILENCE, _LONGEST_COUNT = 500, 0.5, 5.0
@@ -84,7 +84,7 @@ class Ticks:
         self._report = self._compare()
 
     def collect(self) -> bool:
-        """Remove the schedules that have caught up, count their jobs, and tell whether every tick has one."""
+        """Remove the schedules that have caught up, and count their jobs. Return True if every tick has a job."""
         if not self._created:
             return True
         broker = self._app.broker
@@ -94,7 +94,7 @@ class Ticks:
                     self._app.schedules.remove(record.name)
             if any(info.ready for info in broker.queues() if info.name == _QUEUE):
                 self._count_jobs()
-        except BrokerError:  # it has not restarted yet
+        except BrokerError:  # the broker has not restarted yet
             return False
         finally:
             self._report = self._compare()

@@ -1,4 +1,4 @@
-"""The report: what became of every job, against what producers were told. Pure."""
+"""Builds the report, which compares each job's fate with its producer's confirmation. No I/O."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.ticks import TickReport
 from dibs.tools.harness.table import Line
 
-#: The exit code when a promise was broken.
+#: The exit code when a guarantee was broken.
 BROKEN = 4
-#: After so many deaths a job is set aside (P8). A SIGKILL from outside looks like one of the job's own doing.
+#: A job is buried after this many crashes (P8). A SIGKILL from outside looks like a crash that the job caused.
 _DEATHS = 3
 
 
 class Findings(msgspec.Struct, frozen=True, kw_only=True):
-    """What is known in the end besides the evidence."""
+    """The facts that are known at the end of a run, besides the recorded events."""
 
     plan: Plan
-    #: What was to be handed over, by the beginning of the id.
+    #: The planned jobs, by the prefix of their ids.
     orders: Mapping[str, PlannedJob]
     server: str
     #: The reason of each dead letter, by the job's id.
     dead: Mapping[str, str]
-    #: Messages that the broker still had, ready, running or delayed; None: it could not be asked.
+    #: The ready, running or delayed messages that the broker still had. None if it could not be asked.
     left: int | None
     strikes: Sequence[Strike] = ()
     outages: Sequence[Outage] = ()
     surprises: Sequence[UnexpectedExit] = ()
-    #: False: the user ended it early, so what is open may still have come.
+    #: False if the user interrupted the run, so unfinished jobs might still have completed.
     is_whole: bool = True
     ticks: TickReport = msgspec.field(default_factory=TickReport)
     #: The keys whose probes did not end.
@@ -51,37 +51,37 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     jobs: int
     seconds: float
     server: str
-    #: Whether it came to its end.
+    #: Whether the run finished without interruption.
     is_whole: bool
-    #: Jobs of which a producer was told that they are stored.
+    #: The number of jobs that the broker confirmed to a producer.
     told: int
-    #: Of those, the ones that were run to their end.
+    #: How many of them ran to completion.
     done: int
-    #: Those that are among the dead as they should, by reason.
+    #: How many of them are dead letters as expected, by reason.
     dead: dict[str, int]
-    #: Ids of those that should not be there.
+    #: The ids of the unexpected dead letters.
     wrongly_dead: list[str]
-    #: Ids of those that are nowhere.
+    #: The ids of the jobs that are neither done nor dead.
     lost: list[str]
-    #: Ids of those that were not done when the user ended it.
+    #: The ids of the jobs that were unfinished when the user interrupted the run.
     open: list[str]
-    #: Jobs that may be stored without the producer's knowing: it was killed meanwhile, or told that nobody knows.
+    #: Jobs that may be stored without a confirmation: the producer was killed, or the enqueue's result was uncertain.
     in_doubt: int
-    #: Hand-overs that failed, with nothing stored.
+    #: Jobs whose enqueue failed with nothing stored.
     refused: int
-    #: Ids of those that were run though the producer was told that nothing was stored.
+    #: The ids of the jobs that ran although their enqueue reported that nothing was stored.
     stored_though_refused: list[str]
-    #: Messages that the broker still had; None: it could not be asked.
+    #: Messages that the broker still had. None if it could not be asked.
     left: int | None
-    #: How many jobs of `done` were run to their end once, twice and so on.
+    #: How many jobs of `done` ran to completion once, twice and so on.
     completed: dict[int, int]
-    #: How many jobs of `told` were begun once, twice and so on.
+    #: How many jobs of `told` were started once, twice and so on.
     begun: dict[int, int]
-    #: How many faults of each kind were made.
+    #: How many faults of each kind were injected.
     faults: dict[str, int]
-    #: Seconds from a death to the next start of what it cut off.
+    #: Seconds from a process's death to the next start of the jobs that it interrupted.
     redelivery: dict[str, Waits]
-    #: Processes that ended by themselves, or not in order.
+    #: Processes that exited by themselves, or did not shut down cleanly.
     surprises: list[UnexpectedExit]
     ticks: TickReport
     #: None without `--limits`.
@@ -97,12 +97,12 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def broken(self) -> list[str]:
-        """The names of the lines where a promise was broken."""
+        """The names of the lines that show a broken guarantee."""
         return [line.name for line in lines(self) if line.is_kept is False]
 
     @property
     def exit_code(self) -> int:
-        """0 if every promise was kept."""
+        """0 if every guarantee held."""
         return BROKEN if self.broken else 0
 
 
@@ -147,14 +147,14 @@ def _judge_limits(account: Account, findings: Findings) -> LimitReport:
 
 
 def _is_expected(account: Account, findings: Findings, job: str) -> bool:
-    """Tell whether a dead letter is where it should be: it always fails, or was cut off as often as is documented."""
+    """Return True if a dead letter is expected: its job always fails, or crashed as often as is documented."""
     if findings.dead[job] == "crashed":
         return account.cuts(job) >= _DEATHS
     return findings.dead[job] == "failed" and findings.orders[order_id(job)].kind == "hopeless"
 
 
 def _is_excused(surprise: UnexpectedExit, outages: Sequence[Outage]) -> bool:
-    """Tell whether it ended because the broker was gone: a worker that comes up then says so and ends."""
+    """Return True if an outage explains the exit. A worker that starts during one reports it and exits."""
     return any(
         outage.at <= surprise.at and (outage.until is None or surprise.at <= outage.until + SETTLING)
         for outage in outages

@@ -1,1 +1,1 @@
-"""`dibs demo`: the main job on real processes, told by what the jobs themselves wrote down."""
+"""`dibs demo`: shows the queue's main function on real processes, from the events that the jobs record."""

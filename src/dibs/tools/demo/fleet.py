@@ -1,4 +1,4 @@
-"""The demo's workers: `dibs worker` as anybody would start it, each a process tree of its own."""
+"""The demo's workers: ordinary `dibs worker` commands, each with its own process tree."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from types import TracebackType
 from dibs.tools.harness.event_log import environment
 from dibs.tools.harness.process import Process
 
-#: Seconds that workers get to end in order.
+#: Seconds that the workers get to shut down cleanly.
 _TIMEOUT = 10.0
 
 
 class Fleet:
-    """Workers, numbered from 1. Use it as a context: none of them outlives it."""
+    """Workers, numbered from 1. Use it as a context manager: no worker outlives it."""
 
     def __init__(self, directory: Path, *, url: str, log: Path) -> None:
         self._directory = directory
@@ -39,7 +39,7 @@ class Fleet:
 
     @property
     def is_alive(self) -> bool:
-        """Whether every worker runs that was not killed."""
+        """Whether all workers that were not killed are still running."""
         return all(worker.code in (None, -signal.SIGKILL) for worker in self._workers)
 
     def start(self) -> None:
@@ -50,16 +50,16 @@ class Fleet:
         self._workers.append(Process(*command, env=env, output=self._directory / f"worker-{number}.log"))
 
     def kill(self, number: int) -> None:
-        """Kill a worker's supervisor (SIGKILL); that its executor dies with it is its own business."""
+        """Kill only a worker's supervisor (SIGKILL). The worker itself must ensure that its executor dies too."""
         self._workers[number - 1].signal(signal.SIGKILL)
 
     def stop(self) -> bool:
-        """Tell all to stop (SIGTERM) and wait for their ends; tell whether they ended in order."""
+        """Stop all workers (SIGTERM) and wait for them. Return True if they shut down cleanly."""
         for worker in self._workers:
             worker.signal(signal.SIGTERM)
         deadline = time.monotonic() + _TIMEOUT
         return all(worker.wait(deadline - time.monotonic()) in (0, -signal.SIGKILL) for worker in self._workers)
 
     def said(self) -> str:
-        """Return the workers' output, for when something went wrong."""
+        """Return the workers' output, for error reports."""
         return "\n".join(f"--- worker {number}\n{worker.said()}" for number, worker in enumerate(self._workers, 1))

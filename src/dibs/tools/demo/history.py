@@ -1,4 +1,4 @@
-"""What happened, as one value, and the figures that follow from it. Pure: knows no process and no broker."""
+"""The history of a demo as one value, and the figures derived from it. It uses no process and no broker."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from dibs.tools.harness.event_log import Event
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """A job as it was handed over."""
+    """An enqueued job."""
 
     job: str
-    #: How long it takes.
+    #: The job's duration.
     seconds: float
-    #: When the broker had taken it.
+    #: When the broker had accepted the job.
     at: float
 
 
 class Kill(msgspec.Struct, frozen=True):
-    """The end of a worker."""
+    """The kill of a worker."""
 
     worker: int
     at: float
@@ -34,22 +34,22 @@ class DemoRun(msgspec.Struct, frozen=True):
     job: str
     worker: int
     start: float
-    #: None: it was cut off.
+    #: None if the run was interrupted.
     end: float | None
 
 
 class History(msgspec.Struct, frozen=True):
-    """All that is known in the end."""
+    """Everything that is known at the end of the demo."""
 
     sent: Sequence[Sent]
-    #: When each worker's executor was there, by the worker's number.
+    #: When each worker's executor was ready, by the worker's number.
     ready: dict[int, float]
     runs: Sequence[DemoRun]
     kill: Kill
 
     @property
     def begin(self) -> float:
-        """When the first worker was there."""
+        """When the first worker was ready."""
         return min(self.ready.values())
 
     @property
@@ -59,33 +59,33 @@ class History(msgspec.Struct, frozen=True):
 
     @property
     def makespan(self) -> float:
-        """Seconds from the first worker to the last end."""
+        """Seconds from `begin` to `end`."""
         return self.end - self.begin
 
     @property
     def done(self) -> list[str]:
-        """Jobs that were run to their end."""
+        """The jobs that ran to completion."""
         ended = {run.job for run in self.runs if run.end is not None}
         return [sent.job for sent in self.sent if sent.job in ended]
 
     @property
     def lost(self) -> list[str]:
-        """Jobs that were handed over and never ended."""
+        """The jobs that were enqueued and never completed."""
         return [sent.job for sent in self.sent if sent.job not in set(self.done)]
 
     @property
     def twice(self) -> list[str]:
-        """Jobs that were started more than once."""
+        """The jobs that were started more than once."""
         return [job for job, count in Counter(run.job for run in self.runs).items() if count > 1]
 
     @property
     def cut(self) -> DemoRun | None:
-        """The run that the kill cut off."""
+        """The run that the kill interrupted."""
         return next((run for run in self.runs if run.worker == self.kill.worker and run.end is None), None)
 
     @property
     def again(self) -> DemoRun | None:
-        """The next run of the job that was cut off."""
+        """The next run of the interrupted job."""
         cut = self.cut
         return (
             None if cut is None else next((run for run in self.runs if run.job == cut.job and run is not cut), None)
@@ -93,7 +93,7 @@ class History(msgspec.Struct, frozen=True):
 
     @property
     def free_at(self) -> float:
-        """When, from the kill on, another worker first had nothing to do."""
+        """The first time, at or after the kill, at which another worker was idle."""
         others = [worker for worker in self.ready if worker != self.kill.worker]
         return min((self._free_from(worker, self.kill.at) for worker in others), default=self.kill.at)
 
@@ -104,12 +104,12 @@ class History(msgspec.Struct, frozen=True):
 
     @property
     def handover(self) -> float | None:
-        """The part of `restart` that no busy slot explains: what the broker and the workers took."""
+        """The part of `restart` that was spent in the broker and the workers, not waiting for a free slot."""
         return None if self.again is None else max(0.0, self.again.start - self.free_at)
 
     @property
     def neglect(self) -> float:
-        """The longest time for which a slot lay idle between two jobs while a job was there to be had."""
+        """The longest time for which a slot was idle between two jobs while a job was ready."""
         waits = self._waits()
         return max(
             (
@@ -125,11 +125,11 @@ class History(msgspec.Struct, frozen=True):
     def ideal(self) -> float:
         """A lower bound of the makespan, given these jobs, these workers and this kill.
 
-        No schedule can end before (a) the slots together, each counted from when its worker was there to when
-        it was killed, have had time for all the work, what the kill wasted included, without a gap; nor
-        before (b) any one job could have ended that began when it was sent, or the one that was cut off,
-        which began again at the kill. Both may be out of reach even for a perfect queue: (a) ignores that
-        jobs can't be split, and that some were sent later.
+        It is the later of two times. (a) The slots together have had time for all the work, without gaps and
+        including the work that the kill wasted. Each slot counts from when its worker was ready until it was killed.
+        (b) Every job could have ended if it had started when it was enqueued, and the interrupted job if it had
+        restarted at the kill. Even a perfect queue may reach neither: (a) ignores that jobs cannot be split, and that
+        some were enqueued later.
         """
         cut = self.cut
         wasted = self.kill.at - cut.start if cut else 0.0
@@ -147,7 +147,7 @@ class History(msgspec.Struct, frozen=True):
         return max(busy, default=max(moment, self.ready[worker]))
 
     def _gaps(self) -> list[tuple[float, float]]:
-        """Return when slots lay idle, from each worker's first job on."""
+        """Return the intervals in which slots were idle, after each worker's first job."""
         gaps = []
         for worker in self.ready:
             runs = self.runs_of(worker)
@@ -155,7 +155,7 @@ class History(msgspec.Struct, frozen=True):
         return gaps
 
     def _waits(self) -> list[tuple[float, float]]:
-        """Return when jobs were ready, from being sent to their start, and from the kill to the next start."""
+        """Return the intervals in which jobs were ready: from enqueue to start, and from the kill to the restart."""
         sent_at = {sent.job: sent.at for sent in self.sent}
         starts: dict[str, float] = {}
         for run in self.runs:
@@ -164,7 +164,7 @@ class History(msgspec.Struct, frozen=True):
         return waits + ([(self.kill.at, self.again.start)] if self.again else [])
 
     def _time_for(self, work: float) -> float:
-        """Return when the slots have had `work` seconds together; by bisection, as the sum only grows."""
+        """Return when the slots have had `work` seconds in total. The total only grows, so bisection finds it."""
         low, high = self.begin, max(self.ready.values()) + self.kill.at + work
         for _ in range(60):
             middle = (low + high) / 2
@@ -177,7 +177,7 @@ class History(msgspec.Struct, frozen=True):
 
 
 def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> History:
-    """Return the history that the evidence tells; `events` are in order of time."""
+    """Build the history from `events`, which are in order of time."""
     ready: dict[int, float] = {}
     runs: list[DemoRun] = []
     for event in events:
@@ -193,7 +193,7 @@ def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> Histor
 
 
 def _find(runs: Sequence[DemoRun], event: Event) -> int:
-    """Return the place of the run that an end belongs to: the last one of that job in that worker."""
+    """Return the index of the run that an "end" event belongs to: that job's last run in that worker."""
     return max(
         index for index, run in enumerate(runs) if (run.job, run.worker, run.end) == (event.job, event.number, None)
     )

@@ -1,4 +1,4 @@
-"""The demo's own app: one task that takes as long as it is told to, and writes down when it began and ended."""
+"""The demo's app: one task that sleeps for a given time, and records its start and its end."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ import time
 from dibs.app import Dibs
 from dibs.tools.harness.event_log import EventWriter
 
-#: Put before every name in the broker, so that the demo touches nothing of anybody else's.
+#: Prefixes every name in the broker, so that the demo does not touch other applications' data.
 NAMESPACE = "dibs-demo"
 QUEUE = "jobs"
 
-#: Who plays with a demo does not wait half a minute to hear that there is no server.
+#: The timeout is short: a user of the demo should not wait half a minute to learn that there is no server.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
 PEN = EventWriter.from_environment()
 
 
 @app.on_start
 def get_ready() -> None:
-    """Write down that an executor is about to receive jobs."""
+    """Record that an executor is about to receive jobs."""
     PEN.write("ready")
 
 
 @app.task(queue=QUEUE, retries=0)
 def work(job: str, seconds: float) -> None:
-    """Take that long."""
+    """Sleep for `seconds`."""
     PEN.write("start", job)
     time.sleep(seconds)
     PEN.write("end", job)

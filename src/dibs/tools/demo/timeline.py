@@ -1,4 +1,4 @@
-"""The picture: a row per worker, a block per run, to scale. Pure: from a history to lines of text with colours."""
+"""Draws a history as coloured text, to scale: a row per worker, and a block per run. No I/O."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class TextTimeline:
         return round((moment - self._history.begin) * self._scale)
 
     def _order(self) -> list[int]:
-        """Return the workers such that an arrow leads from the one that was killed to the one that took over."""
+        """Order the workers so that an arrow can lead from the killed worker to the one that took over."""
         workers = sorted(self._history.ready)
         again = self._history.again
         killed = self._history.kill.worker
@@ -107,7 +107,7 @@ class TextTimeline:
         cells.put(start, run.job, letter)
 
     def _between(self, above: int, below: int | None) -> list[Span]:
-        """Return the line between two rows: empty, or the way of the job that was cut off."""
+        """Return the line between two rows. It is empty, or has the arrow of the interrupted job."""
         history, again = self._history, self._history.again
         cells = Cells(self._columns)
         if again is not None and {above, below} == {history.kill.worker, again.worker}:
@@ -121,7 +121,7 @@ class TextTimeline:
         return [(" " * _LABEL, ""), *cells.spans()]
 
     def _step(self) -> int:
-        """Return the seconds between two ticks: so many that the numbers stand apart."""
+        """Return the seconds between two ticks of the axis, enough to keep their labels apart."""
         return next(step for step in (1, 2, 5, 10, 20, 60, 3600) if step * self._scale >= 5)
 
     def _axis(self) -> list[Span]:
@@ -140,19 +140,19 @@ class TextTimeline:
 
 
 class Cells:
-    """A line of single characters, each with its colour; what is put later covers what was there."""
+    """A line of characters, each with its colour. Later text overwrites earlier text."""
 
     def __init__(self, columns: int) -> None:
         self._cells: list[Span] = [(" ", "")] * columns
 
     def put(self, column: int, text: str, codes: str) -> None:
-        """Write `text` from `column` on; what is outside of the line is cut off."""
+        """Write `text` starting at `column`. Characters outside the line are dropped."""
         for offset, sign in enumerate(text):
             if 0 <= column + offset < len(self._cells):
                 self._cells[column + offset] = (sign, codes)
 
     def spans(self) -> list[Span]:
-        """Return the line, neighbours of one colour joined."""
+        """Return the line, with adjacent characters of the same colour joined."""
         joined: list[Span] = []
         for sign, codes in self._cells:
             if joined and joined[-1][1] == codes:

@@ -1,4 +1,4 @@
-"""The table under the picture, and whether every promise was kept. Pure."""
+"""Builds the table below the timeline, which shows whether every guarantee held. No I/O."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ import msgspec
 from dibs.tools.demo.history import History
 from dibs.tools.harness.table import Line
 
-#: Seconds within which a dead worker's job is to start again where a slot is free (P3). RabbitMQ promises "as soon
-#: as it sees the connection close", which is no number: this is what a server in reach is held to.
+#: Seconds within which a dead worker's job must restart if a slot is free (P3). On RabbitMQ the guarantee has no
+#: number ("as soon as it sees the connection close"), so the demo sets this limit for a nearby server.
 FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT = 0.5, 2.0
-#: Seconds that a slot may lie idle while a job is ready. The promise (P5) is that nobody hoards jobs, and a hoarded
-#: job here would wait for another one's end, up to 2 s. A busy machine alone can cost some 100 ms.
+#: Seconds that a slot may be idle while a job is ready. The guarantee (P5) is that no worker hoards jobs. A hoarded
+#: job here would wait up to 2 s for another job to end. A busy machine alone can add on the order of 100 ms.
 NEGLECT_LIMIT = 0.5
 
 
 class FinalState(msgspec.Struct, frozen=True):
-    """How it looked when the workers had ended."""
+    """The state after the workers have exited."""
 
-    #: Messages that the broker still had, in whatever state.
+    #: Messages that the broker still had, in any state.
     left: int
     #: Whether the killed worker's executor was gone too.
     is_tree_gone: bool
-    #: Whether the other workers ended in order when they were told to.
+    #: Whether the other workers shut down cleanly when they were stopped.
     is_orderly: bool
 
 
