@@ -21,7 +21,7 @@ from typing import Any
 
 from dibs.errors import BrokerBusy
 
-#: Seconds that a send waits before it looks for a deadlock. Looking walks the heap, and most waits are far shorter.
+#: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.
 TIMEOUT = 0.25
 #: The only modules on the stack of a thread of dibs that is not running a task.
 _IDLE_MODULES = {"dibs", "threading", "queue", "contextlib"}
@@ -52,7 +52,7 @@ class Deadlock(BrokerBusy):
 
 def is_held(lock: threading.RLock) -> bool:
     """Tell whether the calling thread holds `lock`."""
-    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition asks it
+    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does
 
 
 def refuse_reentry(lock: threading.RLock) -> None:

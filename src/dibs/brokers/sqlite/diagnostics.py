@@ -1,7 +1,6 @@
-"""Looks at a database file and at what is around it, for `dibs doctor`.
+"""Collects facts about a database file and its surroundings for `dibs doctor`, which judges them.
 
-Changes nothing: no tables are made or brought to another form, and no directory. Knows facts, not what is wrong with
-them.
+It changes nothing: it creates no table or directory, and runs no migration.
 """
 
 from __future__ import annotations
@@ -26,16 +25,18 @@ from dibs.brokers.sqlite.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
+from dibs.system.files import disk_space
+from dibs.system.processes import is_stopped
 
-#: Seconds that a look waits for who has the file locked.
+#: Seconds to wait for a process that has locked the file.
 _TIMEOUT = 2.0
-#: Seconds after which the write lock is looked at again, where somebody has it: most have it for some milliseconds.
+#: Seconds until a held write lock is checked again. Most holders need a few milliseconds.
 _PAUSE = 1.0
 #: Lines of `quick_check` that are shown.
 _MOST_DAMAGE = 10
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
-# Each is served by an index alone: all jobs, less those in the states that there are.
+# Counts the jobs in an unknown state. A covering index serves each subquery.
 _STRANGE = """
 SELECT (SELECT count(*) FROM dibs_jobs)
     - (SELECT count(*) FROM dibs_jobs WHERE state = 0) - (SELECT count(*) FROM dibs_jobs WHERE state = 1)
@@ -45,12 +46,12 @@ SELECT (SELECT count(*) FROM dibs_jobs)
 
 
 def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
-    """Return what there is to be seen of the database at `path`.
+    """Return the facts about the database at `path`.
 
     Args:
-        path: of the file, with symbolic links resolved.
-        is_allowed: the URL says to use any file system.
-        is_deep: have SQLite read the whole file, too.
+        path: the file, with symbolic links resolved.
+        is_allowed: the URL allows any file system.
+        is_deep: also make SQLite check the whole file.
     """
     directory = path.with_name(path.name + "-run")
     kind = find_filesystem(path.parent)
@@ -76,9 +77,9 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
             check_mount(path)
         if cause := explain_read_only(path):
             raise StoreUnusable(cause)
-        changes |= _surroundings(path, directory)  # before SQLite opens it, which makes a -wal and a -shm
+        changes |= _surroundings(path, directory)  # before SQLite opens it, which creates -wal and -shm files
         with closing(_open(path)) as connection:
-            if is_deep:  # first: what is damaged may keep all else from being read
+            if is_deep:  # first, because damage may make the other reads fail
                 changes["damage"] = _damage(connection)
             changes |= _lock(connection, path)
             changes |= _content(connection, directory)
@@ -98,11 +99,10 @@ def _open(path: Path) -> sqlite3.Connection:
 
 
 def _surroundings(path: Path, directory: Path) -> dict[str, object]:
-    disk = os.statvfs(path.parent)
     shm = path.with_name(path.name + "-shm")
     wal = path.with_name(path.name + "-wal")
     return {
-        "free_bytes": disk.f_bavail * disk.f_frsize,
+        "free_bytes": disk_space(path.parent).free_bytes,
         "size_bytes": path.stat().st_size,
         "files": [_file(each) for each in (path, wal, shm, directory) if each.exists()],
         "wal_backlog_bytes": _backlog(shm),
@@ -123,10 +123,10 @@ def _file(path: Path) -> FileFacts:
 def _backlog(shm: Path) -> int | None:
     """Return how many bytes of the WAL are not in the database yet.
 
-    Another process reads the file: to open and close it here would let go of this process's locks on it.
+    Another process reads the file, because closing it here would release this process's locks on it.
 
     Source: https://sqlite.org/walformat.html, the WAL-index header: page size at byte 14, last frame at 16, frames
-    copied at 96; numbers in the machine's own order.
+    copied at 96; all in native byte order.
     """
     if not shm.exists():
         return 0
@@ -141,7 +141,7 @@ def _backlog(shm: Path) -> int | None:
 
 
 def _lock(connection: sqlite3.Connection, path: Path) -> dict[str, object]:
-    """Return who keeps all others from writing: the same process twice, with nothing committed in between."""
+    """Return the process that blocks all writers: it holds the lock at two checks, with no commit between."""
 
     def see() -> tuple[list[int], object]:
         pids = writers(path)
@@ -151,11 +151,11 @@ def _lock(connection: sqlite3.Connection, path: Path) -> dict[str, object]:
     if not pids:
         return {}
     time.sleep(_PAUSE)
-    return {"locked_by": pids[0], "is_locker_stopped": _is_stopped(pids[0])} if see() == seen else {}
+    return {"locked_by": pids[0], "is_locker_stopped": is_stopped(pids[0])} if see() == seen else {}
 
 
 def _damage(connection: sqlite3.Connection) -> list[str]:
-    """Return what SQLite finds wrong when it reads the whole file."""
+    """Return the faults that SQLite finds in the whole file."""
     try:
         said = [str(line) for (line,) in connection.execute(f"PRAGMA quick_check({_MOST_DAMAGE})")]
     except sqlite3.DatabaseError as error:
@@ -174,29 +174,20 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
     if version == SCHEMA_VERSION:
         (found["strange_rows"],) = connection.execute(_STRANGE).fetchone()
         workers = [Worker(*row) for row in connection.execute(counts.WORKERS).fetchall()]
-        found["workers"] = [_lodger(connection, directory, worker) for worker in workers]
+        found["workers"] = [_describe_worker(connection, directory, worker) for worker in workers]
     return found
 
 
-def _lodger(connection: sqlite3.Connection, directory: Path, worker: Worker) -> WorkerRow:
+def _describe_worker(connection: sqlite3.Connection, directory: Path, worker: Worker) -> WorkerRow:
     (held,) = connection.execute(HELD, receipts_of(worker.id)).fetchone()
-    with examine(directory, worker) as standing:
-        is_alive = standing is Liveness.ALIVE
+    with examine(directory, worker) as liveness:
+        is_alive = liveness is Liveness.ALIVE
     return WorkerRow(
         id=worker.id,
         host=worker.host,
         pid=worker.pid,
         lock=str(lock_path(directory, worker.id)),
         held=held,
-        is_unproven=standing is Liveness.UNKNOWN,
-        is_stopped=is_alive and worker.host == socket.gethostname() and _is_stopped(worker.pid),
+        is_unproven=liveness is Liveness.UNKNOWN,
+        is_stopped=is_alive and worker.host == socket.gethostname() and is_stopped(worker.pid),
     )
-
-
-def _is_stopped(pid: int) -> bool:
-    """Tell whether a process of this machine stands still. Source: proc(5), the third field of /proc/pid/stat."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return False
-    return state.rpartition(") ")[2][:1] in {"T", "t"}

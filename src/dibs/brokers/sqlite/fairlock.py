@@ -4,13 +4,12 @@ SQLite sleeps up to 100 ms between tries. With this lock the kernel wakes the ne
 writer cannot overtake it. The lock only gives fairness; SQLite's own lock gives correctness. A writer therefore
 bypasses it after a timeout, for example if the holder is stopped or left a descriptor in a forked child.
 
-It uses two files, because the kernel gives a free flock to the first process that asks. The next writer holds
+It uses two files, because the kernel gives a free lock to the first process that asks. The next writer holds
 `door` while it waits for `line`, which keeps later writers out.
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
 import threading
 import time
@@ -21,6 +20,7 @@ from pathlib import Path
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.errors import Busy
 from dibs.brokers.sqlite.permissions import open_file
+from dibs.system.locks import lock, try_lock, unlock
 
 #: Seconds until the lock is bypassed. A holder normally needs milliseconds.
 _TIMEOUT = 1.0
@@ -52,7 +52,7 @@ class FairLock:
             self.leave()
 
     def enter(self, deadline: float, database: Path | None = None) -> None:
-        """Wait for this thread's turn, at the longest until `deadline` (monotonic), and keep it until `leave`.
+        """Wait for this thread's turn, at most until `deadline` (monotonic), and keep it until `leave`.
 
         Raises:
             Busy: other threads of this process kept their turns until then.
@@ -73,7 +73,7 @@ class FairLock:
         """Release the lock."""
         try:
             if self._is_mine:
-                fcntl.flock(self._line, fcntl.LOCK_UN)
+                unlock(self._line)
             elif self._reached is not None:
                 self._reached.leave()
         finally:
@@ -102,23 +102,20 @@ class FairLock:
 
     def _try_lock(self) -> bool:
         """Take the lock if no other process holds it or waits for it."""
-        try:
-            fcntl.flock(self._door, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(self._door):
             return False
         try:
-            fcntl.flock(self._line, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return False
+            if not try_lock(self._line):
+                return False
         finally:
-            fcntl.flock(self._door, fcntl.LOCK_UN)
+            unlock(self._door)
         self._timeout = _TIMEOUT
         return True
 
     def _wait(self, deadline: float) -> _Waiter | None:
         """Return the waiter that got the lock, or None to bypass the lock."""
         waiter = self._waiting
-        if waiter is not None and waiter.is_over:  # reached since it was left standing: the line is moving
+        if waiter is not None and waiter.is_over:  # it got the lock after it was abandoned: the lock works
             waiter, self._timeout = None, _TIMEOUT
         if waiter is None:
             try:
@@ -140,7 +137,7 @@ class FairLock:
 
 
 class _Waiter(threading.Thread):
-    """A thread that waits for the lock, because flock has no timeout.
+    """A thread that waits for the lock, because a file lock has no timeout.
 
     A writer that bypassed the lock reuses its waiter the next time, so a stuck lock costs one thread in all. A waiter
     that gets the lock when no writer wants it releases it.
@@ -152,16 +149,16 @@ class _Waiter(threading.Thread):
         self._changed = threading.Condition()
         self._is_wanted = True
         self._is_reached = False
-        #: It was given up: nobody can wait here any more.
+        #: It got the lock and released it unused, so it cannot be reused.
         self.is_over = False
 
     def run(self) -> None:
         """Wait at the door, then for the line."""
         try:
-            fcntl.flock(self._door, fcntl.LOCK_EX)
-            fcntl.flock(self._line, fcntl.LOCK_EX)
+            lock(self._door)
+            lock(self._line)
         finally:
-            _unlock(self._door)
+            _unlock_and_close(self._door)
             with self._changed:
                 self._is_reached = self._is_wanted
                 if not self._is_wanted:
@@ -184,7 +181,7 @@ class _Waiter(threading.Thread):
 
     def leave(self) -> None:
         """Release the lock."""
-        _unlock(self._line)
+        _unlock_and_close(self._line)
 
     def close(self) -> None:
         """Close the files of a waiter that never started."""
@@ -196,7 +193,7 @@ class _Waiter(threading.Thread):
         self.leave()
 
 
-def _unlock(descriptor: int) -> None:
+def _unlock_and_close(descriptor: int) -> None:
     """Unlock, then close: closing alone does not unlock while a forked child has a copy."""
-    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    unlock(descriptor)
     os.close(descriptor)

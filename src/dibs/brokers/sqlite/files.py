@@ -1,7 +1,7 @@
-"""The files that a process has open: whether they are still those at the path, and bringing commits to the disk.
+"""Syncs the files of an open database, and notices when they are removed or replaced.
 
-SQLite does not ask. A process that goes on with a file that others don't see commits into nothing; one that goes on
-with another -wal or -shm than the rest destroys the database (https://sqlite.org/howtocorrupt.html, 1.4 and 2.4).
+SQLite does not check for that. Commits to a file that other processes cannot see are lost. A process that uses
+another -wal or -shm file than the rest corrupts the database (https://sqlite.org/howtocorrupt.html, 1.4 and 2.4).
 """
 
 from __future__ import annotations
@@ -11,39 +11,37 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-#: A directory that was changed less than so long ago may be changed once more within one tick of the file system's
-#: clock, and show the same time. Linux has a tick of at most 10 ms; where whole seconds are kept, FAT keeps every
-#: other one.
+from dibs.system.files import open_for_sync, read_at, write_at
+from dibs.system.files import sync as _sync
+from dibs.system.processes import maps_removed_file
+
+#: A bound on a tick of the file system's clock. Two changes within one tick may show the same time. On Linux, a
+#: tick is at most 10 ms. Of the file systems that store whole seconds, FAT has the longest tick.
 _TICK_NS, _SECONDS_TICK_NS = 20_000_000, 2_000_000_000
 _SECOND_NS = 1_000_000_000
 
-#: How much of a -wal is copied at a time.
+#: How much of the WAL is rewritten at a time.
 _CHUNK_BYTES = 1 << 20
-
-_MAPS = Path("/proc/self/maps")
-
-#: What SQLite itself syncs with: macOS has no fdatasync.
-_sync = getattr(os, "fdatasync", os.fsync)
 
 _Identity = tuple[int, int] | None
 
 
 class Files:
-    """A database, its -wal and its -shm, as they stood when this was made: a connection must have all three open."""
+    """A database with its -wal and -shm files. Create it while a connection has all three open."""
 
     def __init__(self, path: Path) -> None:
         self._directory = str(path.parent)
         self._paths = [f"{path}{suffix}" for suffix in ("", "-wal", "-shm")]
         self._known = [_identity(each) for each in self._paths]
         self._quiet: tuple[int, int] | None = None
-        self._wal = os.open(self._paths[1], os.O_RDONLY | os.O_CLOEXEC)
-        #: What the last sync that failed said, until `write_again` has made up for it.
+        self._wal = open_for_sync(self._paths[1])
+        #: The error of the last failed sync, until `write_again` succeeds.
         self._fault: OSError | None = None
 
     def sync(self) -> None:
-        """Return when all is on the disk that was committed before, by whomever.
+        """Return when all earlier commits, of any process, are on the disk.
 
-        That stands in the -wal, or where a checkpoint has brought it, which syncs by itself.
+        A commit is in the WAL, or a checkpoint has copied it to the database. A checkpoint syncs by itself.
 
         Raises:
             OSError: the disk failed, now or before.
@@ -57,35 +55,35 @@ class Files:
             raise
 
     def write_again(self) -> None:
-        """Bring the whole -wal to the disk behind a sync that failed. The caller has the write lock.
+        """Rewrite and sync the whole WAL after a failed sync. The caller must hold the write lock.
 
-        Linux tells of a write that failed once, and takes it for done from then on (https://lwn.net/Articles/752063/).
-        The next sync would succeed over a hole, and after a power cut nothing behind that would be found.
+        Linux reports a failed write once, and then treats it as done (https://lwn.net/Articles/752063/). The next
+        sync would succeed and leave a hole, and a power cut would lose every commit after that hole.
 
         Raises:
             OSError: the disk failed again.
         """
         place = 0
-        with open(self._paths[1], "r+b", buffering=0) as wal:  # noqa: PTH123  # its path is text
-            while chunk := os.pread(wal.fileno(), _CHUNK_BYTES, place):
-                place += os.pwrite(wal.fileno(), chunk, place)
+        with open(self._paths[1], "r+b", buffering=0) as wal:  # noqa: PTH123 -- the path is a str
+            while chunk := read_at(wal.fileno(), _CHUNK_BYTES, place):
+                place += write_at(wal.fileno(), chunk, place)
             _sync(wal.fileno())
         self._fault = None
 
     def close(self) -> None:
-        """Sync no more. Safe to call twice."""
+        """Close the WAL. Safe to call twice."""
         if self._wal >= 0:
             os.close(self._wal)
             self._wal = -1
 
     def find_changed(self) -> str | None:
-        """Return the path of a file that was removed or replaced, the database before the others; None: none was.
+        """Return the path of a removed or replaced file, or None. The database is checked first.
 
-        Costs a look at the directory, whose time changes with any of them; at the files only where it did: the next
-        fsync of a -wal that was looked at takes half as long again, as Linux writes its time to the ns then.
+        This costs one `stat` of the directory, whose time changes with any such change. The files are examined only
+        then: after a `stat` of the WAL, Linux stores its time in nanoseconds, and the next sync takes 50 % longer.
         """
         try:
-            found = os.stat(self._directory)  # noqa: PTH116  # a third of Path.stat's time
+            found = os.stat(self._directory)  # noqa: PTH116 -- it takes a third of the time of Path.stat
         except OSError:
             return self._paths[0]
         seen = (found.st_ino, found.st_mtime_ns)
@@ -100,42 +98,39 @@ class Files:
         return None
 
     def is_torn(self) -> bool:
-        """Tell whether the database is the one that was opened, but its -wal or -shm is not."""
+        """Tell whether the database is unchanged, but its -wal or -shm file was removed or replaced."""
         return self.find_changed() in self._paths[1:]
 
     def has_successor(self) -> bool:
-        """Tell whether another database stands at the path, and beside it still the -wal of this one.
+        """Tell whether another database is at the path, while the WAL beside it is still this database's.
 
-        Who opens it next would read that into it, and destroy it.
+        The next process to open it would apply that WAL and corrupt it.
         """
         database, wal, _ = map(_identity, self._paths)
         return database not in {None, self._known[0]} and wal == self._known[1]
 
     def step_aside(self) -> None:
-        """Remove the -wal and the -shm of this database from beside another one."""
+        """Remove this database's -wal and -shm files after another database has replaced it."""
         for path, known in zip(self._paths[1:], self._known[1:], strict=True):
             if _identity(path) == known:
                 with suppress(OSError):
-                    os.unlink(path)  # noqa: PTH108  # it is text
+                    os.unlink(path)  # noqa: PTH108 -- the path is a str
 
     def has_lost_wal(self) -> bool:
-        """Tell whether the -wal is missing, and nobody who opened the database since can have written to it.
+        """Tell whether the WAL is missing, and no process that opened the database since can have written.
 
-        Such a one makes a -wal when he reads and fills it when he writes; he makes a -shm where there is none.
+        Such a process creates a WAL when it reads, and fills it when it writes. It also creates a missing -shm file.
         """
         database, _, shm = map(_identity, self._paths)
         return database == self._known[0] and shm in {None, self._known[2]} and _is_empty(self._paths[1])
 
 
 def has_removed_index(path: Path) -> bool:
-    """Tell whether this process works with a -shm that was removed: it would use it for new connections, too.
+    """Tell whether this process uses a removed -shm file, which its new connections would use too.
 
-    SQLite keeps it until the last connection closes, which must not be (see `Store.close`).
+    SQLite keeps that file until the last connection closes, and closing it is not safe (see `Store.close`).
     """
-    try:
-        return f"{path}-shm (deleted)\n" in _MAPS.read_text(errors="surrogateescape")
-    except OSError:
-        return False
+    return maps_removed_file(f"{path}-shm")
 
 
 def _is_empty(path: str) -> bool:

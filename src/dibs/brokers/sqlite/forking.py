@@ -10,7 +10,6 @@ A fork therefore waits until no thread uses a database.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import sqlite3
 import threading
@@ -22,17 +21,19 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from dibs.brokers.sqlite.locks import writers
+from dibs.system.forks import at_fork
+from dibs.system.locks import hold_read_lock
 
-#: The read locks of a process with an open database: a file's suffix, the first byte and how many.
+#: The read locks of a process with an open database: the file's suffix, the first byte and the length.
 #: Sources: SHARED_FIRST and SHARED_SIZE in SQLite's os.h, UNIX_SHM_DMS in its os_unix.c.
 _LOCKS = (("", 0x40000002, 510), ("-shm", 128, 1))
 
 #: Seconds that a fork waits for a thread that may itself wait for another process.
 _TIMEOUT = 0.5
-#: The same where a transaction has begun.
+#: The same if a transaction has begun.
 _LONG_TIMEOUT = 10.0
-#: The same where this process has the write lock and none of those shows it: for a transaction of a single statement,
-#: or one of the program's own, which the forking thread may be in.
+#: The same if this process holds the write lock without such a transaction: for a single statement, or in a
+#: transaction of the program's own, which may be the forking thread's.
 _SOME_TIMEOUT = 2.0
 
 
@@ -47,13 +48,13 @@ class _Database(NamedTuple):
     path: Path
     #: Held by threads while they use it, in the order in which they take them.
     mutexes: Sequence[threading.RLock]
-    #: Of the process that has opened it.
+    #: The process that opened it.
     pid: int
 
 
 #: The open databases, by their stores.
 _opened: weakref.WeakKeyDictionary[_Owner, _Database] = weakref.WeakKeyDictionary()
-#: Their mutexes that are held for a fork.
+#: The mutexes that are held during a fork.
 _halted: list[threading.RLock] = []
 
 #: Held during a fork, and by code that a fork must not interrupt. It is global because a fork handler cannot be
@@ -74,7 +75,7 @@ def unregister(owner: _Owner) -> None:
 
 
 def _halt_all() -> None:
-    """Wait until no thread uses a database, and let none begin."""
+    """Wait until no thread uses a database, and block new uses."""
     NO_FORK.acquire()
     begun = time.monotonic()
     for owner, database in list(_opened.items()):
@@ -106,10 +107,8 @@ def _lock() -> None:
     for database in list(_opened.values()):
         for suffix, first, count in _LOCKS:
             with suppress(OSError):  # it was removed
-                # Never closed: that would let go of all locks that this process has on the file.
-                descriptor = os.open(f"{database.path}{suffix}", os.O_RDONLY | os.O_CLOEXEC)
-                fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, count, first)
+                hold_read_lock(f"{database.path}{suffix}", first, count)
 
 
-os.register_at_fork(before=_halt_all, after_in_parent=_go_on, after_in_child=_go_on)
-os.register_at_fork(after_in_child=_lock)
+at_fork(before=_halt_all, after_in_parent=_go_on, after_in_child=_go_on)
+at_fork(after_in_child=_lock)

@@ -1,8 +1,8 @@
-"""Waking who waits for jobs: a board that the waiting write on, and a FIFO each.
+"""Wakes idle workers, through a shared board and one FIFO per worker.
 
-Each worker has two words on the board, a file that all map: its id, or 0 while it does not wait, and a mask of its
-queues. A producer looks at the board after its commit and writes a byte into the FIFOs of as many as it has jobs
-for. All of it is a hint: whoever waits also looks by itself, once a second.
+The board is a file that all processes map. Each worker has two words on it: its id (0 while it is not idle) and a
+mask of its queues. After a commit, a producer reads the board and writes a byte to the FIFOs of as many workers as it
+has jobs for. All of this is a hint: an idle worker also polls once a second.
 """
 
 from __future__ import annotations
@@ -14,20 +14,22 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dibs.brokers.sqlite.permissions import open_file
+from dibs.system.fifos import poke as poke  # noqa: PLC0414
+from dibs.system.files import write_at
 
-#: Workers on the board. One beyond them is not woken but looks once a second.
+#: The workers that fit on the board. Further workers are not woken, and rely on polling.
 SLOTS = 256
-#: Of the ids; the masks come behind them.
+#: The size of the ids. The masks follow them.
 _BYTES = SLOTS * 8
 _NOBODY = bytes(_BYTES)
 _MASK_BITS = 64
 
-#: What is written into a FIFO: there may be jobs; the ring of workers has changed; jobs are to be cancelled.
+#: The bytes for a FIFO: there may be jobs; a worker has joined or left; running jobs must be cancelled.
 JOBS, MEMBERS, CANCELS = b"j", b"m", b"c"
 
 
 def mask_of(names: Iterable[str]) -> int:
-    """Return a bit per name, the same in every process. Two names may share one: a needless wake-up."""
+    """Return one bit per name, the same in every process. Names that share a bit cause needless wake-ups."""
     mask = 0
     for name in names:
         mask |= 1 << _number(name) % _MASK_BITS
@@ -35,7 +37,7 @@ def mask_of(names: Iterable[str]) -> int:
 
 
 def queue_mask(names: Iterable[str]) -> int:
-    """Return two bits per queue: of 2,000 pairs of queues one shares both, and gets jobs up to a second late."""
+    """Return two bits per queue. One pair of queues in 2,000 shares both, which delays jobs by up to a second."""
     mask = 0
     for name in names:
         further, first = divmod(_number(name), _MASK_BITS)
@@ -48,43 +50,29 @@ def _number(name: str) -> int:
 
 
 def fifo_path(directory: Path, worker: int) -> Path:
-    """Return where that worker's FIFO is."""
+    """Return the path of a worker's FIFO."""
     return Path(_fifo_name(directory, worker))
 
 
 def _fifo_name(directory: Path, worker: int) -> str:
-    # An idle worker's job waits for this with cold caches: pathlib alone takes half of the time of a poke then.
+    # This delays an idle worker's next job. With cold caches, pathlib would take half of the time of a poke.
     return f"{directory}/{worker}.wake"
 
 
-def poke(fifo: Path | str, what: bytes) -> None:
-    """Write into a FIFO, if somebody is there to read it."""
-    try:
-        descriptor = os.open(fifo, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-    except OSError:  # ENXIO, ENOENT: it is gone
-        return
-    try:
-        os.write(descriptor, what)
-    except OSError:  # EAGAIN: full, so it will wake up anyway
-        return
-    finally:
-        os.close(descriptor)
-
-
 def map_file(path: Path, size: int) -> mmap.mmap:
-    """Map a file of so many bytes, made with zeros where it is not there yet."""
+    """Map `size` bytes of a file. A missing or shorter file is filled with zeros."""
     descriptor = open_file(path)
     try:
         if os.fstat(descriptor).st_size < size:
-            # Written, not only lengthened: storing into a hole of the map is fatal when the disk is full.
-            os.pwrite(descriptor, bytes(size), 0)
+            # Extending the file is not enough: on a full disk, a write to a hole in the map kills the process.
+            write_at(descriptor, bytes(size), 0)
         return mmap.mmap(descriptor, size)
     finally:
         os.close(descriptor)
 
 
 class IdleWorkers:
-    """The words of all workers, mapped into this process."""
+    """The board, mapped into this process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -92,35 +80,35 @@ class IdleWorkers:
         self._words = memoryview(self._map).cast("Q")
 
     def wait(self, slot: int, worker: int, mask: int) -> None:
-        """Write that this worker waits for jobs of these queues."""
+        """Mark a worker as idle. `mask` is the `queue_mask` of its queues."""
         if slot < SLOTS:
             self._words[SLOTS + slot] = mask
             self._words[slot] = worker
 
     def is_waiting(self, slot: int) -> bool:
-        """Tell whether the worker of this slot waits, and nobody has woken it since it wrote so."""
+        """Tell whether the worker in this slot is marked as idle and has not been woken since."""
         return slot < SLOTS and self._words[slot] != 0
 
     def has_idle_worker(self, queue: str) -> bool:
-        """Tell whether any worker waits for jobs of this queue."""
+        """Tell whether any idle worker consumes this queue."""
         mask, workers = queue_mask([queue]), self._words[:SLOTS].tolist()
         return any(worker and self._words[SLOTS + slot] & mask == mask for slot, worker in enumerate(workers))
 
     def is_woken(self, slot: int) -> bool:
-        """Tell whether the worker of this slot, which wrote that it waits, was woken since."""
+        """Tell whether the worker in this slot has been woken since it called `wait`."""
         return slot < SLOTS and self._words[slot] == 0
 
     def clear(self, slot: int) -> None:
-        """Write that the worker of this slot does not wait."""
+        """Mark the worker in this slot as not idle."""
         if slot < SLOTS:
             self._words[slot] = 0
 
     def wake(self, queues: Iterable[str], count: int) -> None:
-        """Wake at most `count` workers that wait for this queue; of several queues, all that wait for any."""
+        """Wake at most `count` idle workers of one queue. For several queues, wake all their idle workers."""
         if self._map[:_BYTES] == _NOBODY:
             return
         masks = [queue_mask([queue]) for queue in set(queues)]
-        if len(masks) > 1:  # nobody knows whose jobs those are that the first ones would find
+        if len(masks) > 1:  # the first workers may not consume the queues that have the jobs
             count = SLOTS
         for slot, worker in enumerate(self._words[:SLOTS].tolist()):
             if worker and any(self._words[SLOTS + slot] & mask == mask for mask in masks):
@@ -131,6 +119,6 @@ class IdleWorkers:
                     return
 
     def close(self) -> None:
-        """Let go of the map."""
+        """Unmap the board."""
         self._words.release()
         self._map.close()

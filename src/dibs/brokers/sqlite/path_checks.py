@@ -1,4 +1,4 @@
-"""Whether a database can be opened at a path, or made there, before SQLite is asked."""
+"""Checks that a database can be opened or created at a path, before SQLite tries."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dibs.brokers.sqlite.permissions import make_database
 from dibs.errors import StoreUnusable
 from dibs.text.commands import url_setting
 
-#: STRICT tables; RETURNING is from 3.35.
+#: STRICT tables need this version. RETURNING needs 3.35.
 _OLDEST_SQLITE = (3, 37, 0)
 
 
@@ -23,10 +23,10 @@ def check_reachable(path: Path) -> None:
 
 
 def check_place(path: Path, *, may_create: bool) -> None:
-    """Raise if there can be no database at `path`; make an empty file where there is none and that is allowed.
+    """Raise if `path` cannot hold a database. If the file is missing and `may_create` is set, create it empty.
 
     Raises:
-        StoreUnusable: says what is wrong with the place.
+        StoreUnusable: says what is wrong with the path.
     """
     if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
         raise StoreUnusable(
