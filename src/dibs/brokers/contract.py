@@ -132,7 +132,7 @@ def are_drained(queues: Iterable[QueueInfo], names: Collection[str]) -> bool:
 
 
 class DrainCheck:
-    """Asks whether queues are drained without blocking the caller, who must keep receiving meanwhile.
+    """Asks whether queues are drained without blocking the caller, which must keep receiving meanwhile.
 
     Counting many queues on a distant server is slow, and RabbitMQ deliveries that are not received are requeued.
     """
