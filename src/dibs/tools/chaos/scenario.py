@@ -1,4 +1,4 @@
-"""The run of `dibs chaos`: its beginning, the faults, the wait until every job is accounted for, and the report."""
+"""One run of `dibs chaos`: the start, the faults, the wait until every job is accounted for, and the report."""
 
 from __future__ import annotations
 
@@ -40,30 +40,30 @@ from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
 
 _QUEUES = (PLAIN, ASYNC)
-#: RabbitMQ's delay levels end in the dead letters of this one, should a job's own queue be gone.
+#: RabbitMQ's delay levels route a job to this queue's dead letters if the job's own queue is gone.
 _ASTRAY = "dibs"
-#: Seconds between two looks at everything.
+#: Seconds between two polls of the events and the processes.
 _LOOK_EVERY = 0.02
-#: Seconds between two lines where there is no terminal, and between two looks at the dead letters.
+#: Seconds between two progress lines without a terminal, and between two reads of the dead letters.
 _SAY_EVERY, _COUNT_EVERY = 5.0, 1.0
-#: Seconds between two drawings of the live line.
+#: Seconds between two updates of the status line.
 _DRAW_EVERY = 0.2
-#: Seconds in which a server's count may lag behind what the workers have done.
+#: Seconds by which a server's count may lag behind the workers.
 _COUNT_TIMEOUT = 10.0
 #: How often the workers restart for late messages, and the least seconds that they then run: longer than any delay.
 _RESTARTS, _SHORTEST_RESTART = 2, 5.0
-#: Dead letters asked for at a time.
+#: The number of dead letters that are read at a time.
 _PAGE = 500
-#: Seconds that the workers get to come up.
+#: Seconds that the workers get to start.
 _START_TIMEOUT = 60.0
-#: Seconds in which another run, all of whose workers were just killed, has some again.
+#: Seconds within which another run has workers again after all of them were killed.
 _REVIVAL = 15.0
-#: Most jobs whose evidence is shown.
+#: The maximum number of jobs whose history is shown.
 _SHOWN = 10
 
 
 class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What `dibs chaos` was told.
+    """The options of `dibs chaos`.
 
     Raises:
         BadOption: a value is out of bounds, or half of a pair is missing.
@@ -75,9 +75,9 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
     #: Shell commands.
     kill_broker: str | None = None
     start_broker: str | None = None
-    #: Seconds without one more job accounted for, after which what is open is lost.
+    #: Seconds without one more job accounted for, after which unfinished jobs count as lost.
     timeout: float = 240.0
-    #: Print the report as JSON, and what happens meanwhile to standard error.
+    #: Print the report as JSON, and the progress to standard error.
     is_json: bool = False
 
     def __post_init__(self) -> None:
@@ -90,13 +90,13 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_chaos(options: ChaosOptions) -> int:
-    """Run it and return the exit code: 0 if nothing was lost and every promise was kept.
+    """Run `dibs chaos` and return the exit code: 0 if nothing was lost and every guarantee held.
 
     Raises:
-        BadURL, UsageError: the URL can't be used for this.
-        BrokerError: the broker can't be used.
+        BadURL, UsageError: the URL is not suitable.
+        BrokerError: the broker cannot be used.
     """
-    logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
+    logging.getLogger("dibs").addHandler(logging.NullHandler())  # errors that persist are raised
     if sys.platform != "linux":
         raise UsageError(f"dibs chaos needs Linux, because it reads /proc. This system is {sys.platform}.")
     with ExitStack() as stack:
@@ -135,16 +135,16 @@ class _Trial:
         self._wrecker = FaultInjector(crew, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
-        #: The reason of each dead letter, by its id; as of the last look.
+        #: The reason of each dead letter, by its id, at the last count.
         self._dead: dict[str, str] = {}
-        #: Messages that the broker has besides; None: it could not be asked.
+        #: The number of other messages in the broker. None if it could not be asked.
         self._left: int | None = None
         self._is_kept = True
-        #: What the broker is, with its version.
+        #: The broker's name and version.
         self._name = ""
 
     def run(self) -> int:
-        """Run it to its end, or until the user ends it, and return the exit code."""
+        """Run until the end or until the user interrupts, and return the exit code."""
         try:
             self._open()
         except Aborted:  # before anything was touched
@@ -162,8 +162,8 @@ class _Trial:
         return self._close(is_whole=True)
 
     def leave(self) -> None:
-        """Leave no process behind, nor a broker that is down, nor a directory that nobody needs."""
-        with ExitStack() as stack:  # all of it, though one should fail
+        """Kill all processes, restart the broker if it is down, and delete the directory unless it is needed."""
+        with ExitStack() as stack:  # runs every step, even if one fails
             if self._is_kept:
                 stack.callback(shutil.rmtree, self._directory, ignore_errors=True)
             stack.callback(app.close)
@@ -171,7 +171,7 @@ class _Trial:
             stack.callback(self._server.mend)
             stack.callback(self._crew.kill_all)
 
-    # Acts
+    # Phases
 
     def _open(self) -> None:
         broker, plan = app.broker, self._plan
@@ -184,7 +184,7 @@ class _Trial:
                 f"Queues of {NAMESPACE} have consumers at {broker.location}: another dibs chaos is running."
             )
         self._name = broker.capabilities.server
-        self._purge()  # what was left by one that was cut off
+        self._purge()  # leftovers of an interrupted run
         self._screen.line(
             ("dibs chaos: ", "1"), f"{plan.jobs} jobs, faults for {plan.seconds:g} s, --seed {plan.seed}"
         )
@@ -192,7 +192,7 @@ class _Trial:
         self._say(f"{PRODUCERS} producers, {len(WORKERS)} workers; evidence and logs in {self._directory}")
 
     def _has_rival(self) -> bool:
-        """Tell whether another run uses these queues. It kills all its workers now and then; its jobs are left."""
+        """Return True if another run uses these queues. At times, such a run has jobs but has killed all workers."""
         infos = app.broker.queues(_QUEUES)
         if _is_orphaned(infos):
             self._say(f"Found jobs of another run; looking for its workers for up to {_REVIVAL:g} s.")
@@ -204,10 +204,10 @@ class _Trial:
         return any(info.consumers for info in infos)
 
     def _start(self) -> None:
-        """Start the producers when a first job per queue, delayed as long as any, has shown that all is in place.
+        """Start the producers after one job per queue, with the longest delay, has shown that everything works.
 
-        RabbitMQ that is killed within two seconds of making a queue can lose it with what was confirmed in it:
-        measured; probably rabbitmq/ra#443.
+        If RabbitMQ is killed within two seconds of creating a queue, it can lose the queue and its confirmed
+        messages. This was measured; the cause is probably rabbitmq/ra#443.
         """
         if self._plan.limits is None and not self._ticks.start(self._plan):
             self._say("Schedules are not checked: this login lacks the permissions for them.")
@@ -314,13 +314,13 @@ class _Trial:
         return report.exit_code if is_whole or report.broken else self._exit_code()
 
     def _exit_code(self) -> int:
-        """Return what tells a shell by which signal this was ended."""
+        """Return the exit code that tells a shell which signal ended the run."""
         return 128 + (self._interruption.number or 0)
 
-    # What it looks like from here
+    # Monitoring
 
     def _look(self) -> None:
-        """Take in the evidence, fill empty posts, say how it goes, and wait a moment."""
+        """Read new events, restart processes, show the progress, and sleep briefly."""
         self._interruption.check()
         self._account.add(self._evidence.news())
         self._crew.tend()
@@ -333,7 +333,7 @@ class _Trial:
             self._look()
 
     def _count(self) -> None:
-        """Ask the broker for its dead letters, and how many messages it has besides."""
+        """Ask the broker for its dead letters, and for the number of its other messages."""
         self._counted = time.monotonic()
         try:
             self._dead = {
@@ -347,7 +347,7 @@ class _Trial:
             self._left = None
 
     def _purge(self) -> None:
-        """Leave nothing in the queues. Delayed messages that a broker can't count come later, and do nothing."""
+        """Empty the queues. Delayed messages that a broker cannot count arrive later, and are harmless."""
         self._ticks.purge()
         states: list[PurgeState] = ["ready"]
         if app.broker.capabilities.counts_held:
@@ -358,7 +358,7 @@ class _Trial:
                 for state in states:
                     app.broker.purge(queue, state=state)
 
-    # What is shown
+    # Output
 
     def _say(self, text: str) -> None:
         self._screen.line(("  · " if self._screen.has_drawing else "  - ", "2"), text)
@@ -420,6 +420,6 @@ def _dead(broker: Broker, queue: str) -> Iterator[DeadLetter]:
 
 
 def _is_orphaned(infos: Sequence[QueueInfo]) -> bool:
-    """Tell whether there are jobs, and nobody who would run them."""
+    """Return True if the queues have jobs but no consumers."""
     has_jobs = any(info.ready or info.running or info.delayed for info in infos)
     return has_jobs and not any(info.consumers for info in infos)

@@ -1,4 +1,4 @@
-"""The plot of `dibs demo`: what is handed over, who is killed when, and what is shown of it."""
+"""The script of `dibs demo`: which jobs are enqueued, which worker is killed and when, and what is shown."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
 
 WORKERS = 3
-#: Seconds that each job takes, by its letter. The last one of the first batch is the one whose worker is killed; it
-#: is so long that another worker has nothing to do before it ends, however slow the machine.
+#: Each job's duration in seconds, by its letter. The worker that runs the last job of the first batch is killed. That
+#: job is long enough for another worker to become idle before it ends, however slow the machine is.
 FIRST_BATCH = dict(
     zip("ABCDEFGHIJKLM", (0.5, 0.9, 0.3, 0.7, 0.4, 0.8, 0.3, 0.6, 0.5, 0.4, 0.7, 0.3, 0.5), strict=True)
 )
@@ -38,29 +38,29 @@ VICTIM = "N"
 FIRST_BATCH[VICTIM] = 2.0
 SECOND_BATCH = dict(zip("OPQRSTUVWX", (1.2, 0.4, 0.9, 0.3, 0.7, 0.6, 0.3, 0.5, 0.3, 0.3), strict=True))
 
-#: The kill comes when the victim's job has run so long, and another worker was idle so long. In seconds.
+#: The kill waits until the victim's job has run, and another worker has been idle, for these numbers of seconds.
 _VICTIM_AGE, _IDLE_FOR = 0.4, 0.05
-#: Seconds between two looks at the log.
+#: Seconds between two reads of the event logs.
 _LOOK_EVERY = 0.01
-#: Seconds that each act may take, many times what it takes: after it the demo has failed.
+#: Seconds after which a step fails the demo. This is many times a step's usual duration.
 _TIMEOUT = 20.0
 
 
 class Stuck(Exception):
-    """Something that had to happen did not."""
+    """A required event did not happen."""
 
 
 def run_demo(url: str | None) -> int:
-    """Play it and return the exit code: 0 if every promise was kept, else 1.
+    """Run the demo and return the exit code: 0 if every guarantee held, else 1.
 
     Args:
-        url: the broker; None: an SQLite file in a temporary directory.
+        url: the broker's URL. With None, the demo uses an SQLite file in a temporary directory.
 
     Raises:
-        BadURL, UsageError: the URL can't be used for this.
-        BrokerError: the broker can't be used.
+        BadURL, UsageError: the URL is not suitable.
+        BrokerError: the broker cannot be used.
     """
-    logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
+    logging.getLogger("dibs").addHandler(logging.NullHandler())  # errors that persist are raised
     with _signals_as_exit(), tempfile.TemporaryDirectory(prefix="dibs-demo-") as name:
         directory = Path(name)
         screen = Screen(sys.stdout)
@@ -77,7 +77,7 @@ def run_demo(url: str | None) -> int:
 
 @contextmanager
 def _signals_as_exit() -> Iterator[None]:
-    """Have SIGTERM and SIGHUP leave by way of the `finally`s, so that no worker and no directory is left behind."""
+    """Turn SIGTERM and SIGHUP into `SystemExit`, so that the cleanup removes the workers and the directory."""
 
     def leave(number: int, frame: FrameType | None) -> None:
         del frame
@@ -92,7 +92,7 @@ def _signals_as_exit() -> Iterator[None]:
 
 
 class _Play:
-    """One performance."""
+    """One run of the demo."""
 
     def __init__(self, url: str, log: Path, fleet: Fleet, screen: Screen) -> None:
         self._url = url
@@ -105,7 +105,7 @@ class _Play:
         self._kill = Kill(0, float("inf"))
 
     def run(self, *, is_own: bool) -> int:
-        """Play all acts, draw the picture, and return the exit code."""
+        """Run all steps, draw the timeline, and return the exit code."""
         self._open()
         try:
             ending = self._acts()
@@ -120,7 +120,7 @@ class _Play:
             self._say_what_is_left()
         return 0 if is_kept else 1
 
-    # Acts
+    # Steps
 
     def _open(self) -> None:
         broker = app.broker
@@ -139,8 +139,8 @@ class _Play:
             raise UsageError(f"Another dibs demo is running at {broker.location}. Wait until it ends.")
         if self._is_file:
             with closing(broker.consume([QUEUE], limit=1)) as consumer:
-                consumer.receive(0)  # puts back what killed workers held
-        self._purge()  # what a demo left that was cut off
+                consumer.receive(0)  # requeues the jobs of killed workers
+        self._purge()  # leftovers of an interrupted demo
 
     def _acts(self) -> FinalState:
         self._send_first()
@@ -163,7 +163,7 @@ class _Play:
         return FinalState(self._count_left(), self._is_tree_gone(), is_orderly)
 
     def _send_first(self) -> None:
-        """Hand over while nobody but this process knows the broker, let go, and count anew."""
+        """Enqueue the first batch while only this process uses the broker. Then disconnect, and count the jobs."""
         self._send(FIRST_BATCH)
         app.close()
         if held := _descriptors_below(app.broker.location if self._is_file else None):
@@ -193,7 +193,7 @@ class _Play:
         last_ends = [runs[-1].end for worker in now.ready if (runs := now.runs_of(worker))]
         return any(end is not None and moment - end > _IDLE_FOR for end in last_ends)
 
-    # What it looks like from here
+    # Monitoring
 
     def _send(self, batch: dict[str, float]) -> None:
         app.enqueue_many([work.prepare(job, seconds) for job, seconds in batch.items()])
@@ -215,7 +215,7 @@ class _Play:
             time.sleep(_LOOK_EVERY)
 
     def _count(self, is_enough: Callable[[int], bool]) -> int:
-        """Count the jobs by a handle of its own; a server's count may lag behind, so ask again for a while."""
+        """Count the jobs over a separate connection. A server's count may lag behind, so retry for a while."""
         broker = connect(self._url, namespace=NAMESPACE)
         deadline = time.monotonic() + _TIMEOUT
         try:
@@ -233,7 +233,7 @@ class _Play:
         return not any(_is_running(pid) for pid in pids)
 
     def _clean_up(self) -> None:
-        """Leave nothing in the broker; first the workers hand back what they hold."""
+        """Empty the queue. The workers are stopped first, so that they requeue the jobs that they hold."""
         self._fleet.stop()
         self._purge()
 
@@ -242,11 +242,11 @@ class _Play:
         app.broker.drop(QUEUE, EVERY)
 
     def _say_what_is_left(self) -> None:
-        """Name what stays: the broker's protocol has no verb to delete a queue, as a stranger's may hang on it."""
+        """Report what remains. `Broker` cannot delete a queue, because another program's queue may depend on it."""
         what = "the dibs tables" if self._is_file else f"queues and an exchange named {NAMESPACE}.*"
         self._screen.line(f"Left in the broker (empty): {what}.")
 
-    # What is shown
+    # Output
 
     def _name_of_it(self) -> str:
         return "the file" if self._is_file else "the connection"
@@ -267,7 +267,7 @@ class _Play:
         )  # fmt: skip
 
     def _draw(self, ending: FinalState) -> bool:
-        """Draw the picture and the table; tell whether every promise was kept."""
+        """Draw the timeline and the table. Return True if every guarantee held."""
         history, screen = self._now(), self._screen
         glyphs = DRAWN if screen.has_drawing else PLAIN
         screen.line()
@@ -298,7 +298,7 @@ def _count(broker: Broker) -> int:
 
 
 def _descriptors_below(path: str | None) -> list[str]:
-    """Return what this process still has open of a file and its companions, where /proc can tell."""
+    """Return the paths of a file and its companions that this process still has open, if /proc is available."""
     folder = Path("/proc/self/fd")
     if path is None or not folder.exists():
         return []
@@ -307,12 +307,12 @@ def _descriptors_below(path: str | None) -> list[str]:
         try:
             names.append(str(descriptor.readlink()))
         except FileNotFoundError:
-            continue  # that of the listing itself
+            continue  # the descriptor of the listing itself
     return [name for name in names if name.startswith(path)]
 
 
 def _is_running(pid: int) -> bool:
-    """Tell whether a process runs; a zombie that nobody has reaped yet does not."""
+    """Return True if a process is running. A zombie that has not been reaped does not count."""
     try:
         os.kill(pid, 0)
         status = Path(f"/proc/{pid}/stat")

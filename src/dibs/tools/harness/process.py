@@ -1,4 +1,4 @@
-"""A process that is there to be killed: a Python module, run in a session of its own, with its output in a file."""
+"""A process that is started to be killed: a Python module that runs in its own session, with its output in a file."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from dibs.system.children import start_detached
 
 
 class Process:
-    """`python -m …` with these arguments. Whoever makes one ends it."""
+    """`python -m …` with these arguments. The caller must end the process."""
 
     def __init__(self, *arguments: str, env: Mapping[str, str], output: Path) -> None:
-        """Start it.
+        """Start the process.
 
         Args:
-            arguments: the module and what it is told. Everybody on the machine can read them, so a URL, which may
-                hold a password, goes into `env`.
-            env: over this process's own.
-            output: where its standard output and error go.
+            arguments: the module and its arguments. Every user of the machine can read them, so pass a URL, which may
+                contain a password, in `env`.
+            env: variables that are added to this process's environment, or override it.
+            output: the file for standard output and standard error.
         """
         self._output = output
         with output.open("wb") as file:
@@ -32,16 +32,16 @@ class Process:
 
     @property
     def pid(self) -> int:
-        """Its process id, which no stranger is given before its end was seen."""
+        """The process id. It is not reused until the exit has been observed."""
         return self._process.pid
 
     @property
     def code(self) -> int | None:
-        """How it ended: the exit code, or the negative number of the signal; None while it lives."""
+        """The exit code, or the negative number of the signal that killed the process. None while it runs."""
         return self._process.poll()
 
     def signal(self, number: signal.Signals) -> None:
-        """Send it a signal, if it still lives."""
+        """Send a signal if the process is still running."""
         self._process.send_signal(number)
 
     def kill(self) -> None:
@@ -50,7 +50,7 @@ class Process:
         self._process.wait()
 
     def wait(self, timeout: float) -> int | None:
-        """Return how it ended; None: not within so many seconds."""
+        """Return the exit code, or None if the process is still running after `timeout` seconds."""
         try:
             return self._process.wait(max(0.0, timeout))
         except subprocess.TimeoutExpired:
