@@ -1,4 +1,4 @@
-"""Dead letters as people and programs read them."""
+"""Formats dead letters as text and as JSON."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dibs.text.escaping import visible
 if TYPE_CHECKING:
     from dibs.outcome import Cause, DeadLetter
 
-#: What a page begins with, in this order.
+#: The first fields of a detail page, in order.
 _HEAD = (
     "id", "queue", "task", "reason", "died", "worker", "attempts", "crashes", "enqueued", "priority", "content_type",
 )  # fmt: skip
@@ -28,7 +28,7 @@ _NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
 
 
 def as_json(letter: DeadLetter) -> dict[str, Any]:
-    """Return all of a letter under the names that `dibs dead show --help` documents. Times are in UTC."""
+    """Return a dead letter's JSON, with the keys that `dibs dead show --help` documents. Times are in UTC."""
     message = letter.message
     text = text_of(message.body)
     return {
@@ -53,7 +53,7 @@ def as_json(letter: DeadLetter) -> dict[str, Any]:
 
 
 def as_entry(letter: DeadLetter, now: float) -> str:
-    """Return a letter in the two lines that a list has of it, cut to the width of the terminal."""
+    """Return a dead letter's two lines for a list, truncated to the width of the terminal."""
     message = letter.message
     crashes = f", {count(message.crashes, 'crash', 'crashes')}" if message.crashes else ""
     head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}  {format_tags(letter.tags)}".rstrip()
@@ -61,12 +61,12 @@ def as_entry(letter: DeadLetter, now: float) -> str:
         f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {_gist(letter.error)}"
     )
     width = shutil.get_terminal_size().columns
-    # Never a cut id: it is there to be copied.
+    # The id is never truncated, so that it can be copied.
     return f"{visible(head).replace(chr(10), ' ')}\n{tail if len(tail) <= width else tail[: width - 1] + '…'}"
 
 
 def as_page(letter: DeadLetter) -> str:
-    """Return all of a letter. Times are the reader's own."""
+    """Return a dead letter's detail page. Times are in the local time zone."""
     values = as_json(letter)
     values |= {"died": iso(letter.died, None), "enqueued": iso(letter.message.enqueued, None)}
     lines = [f"{name + ':':14}{'-' if values[name] in {None, ''} else values[name]}" for name in _HEAD]
@@ -81,7 +81,7 @@ def as_page(letter: DeadLetter) -> str:
 
 
 def _gist(error: str) -> str:
-    """Return what the error comes down to, on one line."""
+    """Return a one-line summary of the error."""
     return " ".join(visible(gist(error)).split()) or "-"
 
 
@@ -119,7 +119,7 @@ def _without_message(error: str) -> str:
 
 
 def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
-    """Return a row of `summarize` for a table, its error cut to `room`."""
+    """Format a row of `summarize` for a table. The error is truncated to `room` characters."""
     error = row["error"] if len(row["error"]) <= room else row["error"][: room - 1] + "…"
     return {
         "queue": row["queue"],
@@ -132,5 +132,5 @@ def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
 
 
 def dated(row: dict[str, Any]) -> dict[str, Any]:
-    """Return a row of `summarize` with its times as text, for programs."""
+    """Format a row of `summarize` for JSON, with its times as text."""
     return row | {name: iso(row[name], dt.UTC) for name in ("oldest", "newest")}

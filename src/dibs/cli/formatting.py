@@ -1,4 +1,4 @@
-"""Times, spans, sizes and bodies as people and programs read them."""
+"""Formats times, durations, sizes and message bodies as text and for JSON."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from collections.abc import Mapping
 from dibs.text.escaping import visible
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-#: A century: further back there is nothing.
+#: A century. No stored data is older.
 _LONGEST_SPAN = 36500 * 86400
-#: In the year 9999, in ms since 1970: the last time that has a date in every time zone. Some write "never" so.
+#: The last time that has a date in every time zone (year 9999), in ms since 1970. Some producers use such a time for
+#: "never".
 _LAST_MS = 253_402_214_399_999
 
 
 def read_span(text: str) -> float:
-    """Read a time span that was typed, as seconds."""
+    """Parse a duration from the command line, and return it in seconds."""
     found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)([smhd])", text)
     if not found:
         raise argparse.ArgumentTypeError(
@@ -30,12 +31,12 @@ def read_span(text: str) -> float:
 
 
 def clock(ms: int) -> str:
-    """Return a time for people, in their own time zone."""
-    return dt.datetime.fromtimestamp(min(ms, _LAST_MS) / 1000).isoformat(" ", "milliseconds")  # noqa: DTZ006 -- that is their own
+    """Format a time for display, in the local time zone."""
+    return dt.datetime.fromtimestamp(min(ms, _LAST_MS) / 1000).isoformat(" ", "milliseconds")  # noqa: DTZ006 -- local time
 
 
 def iso(ms: int | None, zone: dt.tzinfo | None) -> str | None:
-    """Return a time as ISO 8601; without a zone, in the reader's own."""
+    """Format a time as ISO 8601. If `zone` is None, use the local time zone."""
     if ms is None:
         return None
     return (
@@ -57,7 +58,7 @@ def age(ms: int | None, now: float) -> str:
 
 
 def span(ms: int | None) -> str:
-    """Return how long something took, as precisely as it matters."""
+    """Format a duration. Longer durations are less precise."""
     if ms is None:
         return "-"
     seconds = max(0, ms) / 1000
@@ -70,7 +71,7 @@ def span(ms: int | None) -> str:
 
 
 def megabytes(count: int) -> str:
-    """Return a number of bytes in millions."""
+    """Format a number of bytes as MB (millions of bytes)."""
     return f"{count / 1e6:.0f} MB"
 
 
@@ -80,13 +81,13 @@ def count(number: int, one: str, many: str) -> str:
 
 
 def cut(text: str, room: int) -> str:
-    """Return text on one line and no longer than there is room."""
+    """Return text on one line, truncated to `room` characters."""
     line = " ".join(visible(text).split())
     return line if len(line) <= room else line[: max(room - 1, 0)] + "…"
 
 
 def text_of(body: bytes) -> str | None:
-    """Return a body as text; None: it is none."""
+    """Decode a body as UTF-8. Return None if it is not valid."""
     try:
         return body.decode()
     except UnicodeDecodeError:
@@ -94,11 +95,11 @@ def text_of(body: bytes) -> str | None:
 
 
 def pretty(body: bytes) -> str:
-    """Return a body laid out for reading, where it is JSON."""
+    """Return a body as text, indented if it is JSON."""
     import msgspec  # noqa: PLC0415
 
     try:
-        return msgspec.json.format(body, indent=2).decode()  # leaves names, numbers and order as they came
+        return msgspec.json.format(body, indent=2).decode()  # preserves names, numbers and order
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
         return body.decode("utf-8", "backslashreplace")
 

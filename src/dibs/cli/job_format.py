@@ -1,4 +1,4 @@
-"""Jobs as people and programs read them."""
+"""Formats jobs as text and as JSON."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
 _EMPTY_LOG = "log: empty; only lines that reach the root logger are kept, not print() or levels that are turned off"
 _PRIVATE = "private: not shown"
-#: So many characters at most, and at least, of what a job says last.
+#: The maximum and minimum width of a job's details, in characters.
 _MOST_DETAILS, _LEAST_DETAILS = 200, 16
 
 
 def as_json(info: JobInfo) -> dict[str, Any]:
-    """Return what a list has of a job, under the names that `dibs jobs --help` documents. Times are in UTC."""
+    """Return a job's JSON for a list, with the keys that `dibs jobs --help` documents. Times are in UTC."""
     progress = info.progress
     return {
         "id": info.id,
@@ -48,7 +48,7 @@ def as_json(info: JobInfo) -> dict[str, Any]:
 
 
 def as_whole_json(info: JobInfo) -> dict[str, Any]:
-    """Return all of a job, for programs."""
+    """Return a job's JSON with all fields."""
     import msgspec  # noqa: PLC0415
 
     text = None if info.body is None else text_of(info.body)
@@ -90,18 +90,18 @@ def as_row(info: JobInfo, now: float) -> dict[str, Any]:
 
 
 def as_step(info: JobInfo, width: int) -> str:
-    """Return the line that `--follow` has of a job: when, what, who."""
+    """Return a job's line for `--follow`: the time, the status and the job."""
     last = _last(info)
     when = "-" if last is None else clock(last).partition(" ")[2]
     head = visible(f"{when:12}  {info.status:9}  {info.id}  {info.queue}  {info.task or '-'}").replace("\n", " ")
     took = _took(info, 0) if info.status in {"done", "dead"} else "-"
     tail = "  ".join(part for part in (format_tags(info.tags), took, _details(info)) if part not in {"", "-"})
-    # Never a cut id: it is there to be copied.
+    # The id is never truncated, so that it can be copied.
     return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
 
 def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_id: str | None = None) -> str:
-    """Return all of a job. Times are the reader's own."""
+    """Return a job's detail page. Times are in the local time zone."""
     head: dict[str, Any] = {
         "id": info.id,
         "merged": merged_id and f"the call {merged_id} was merged into this job",
@@ -156,7 +156,7 @@ def _blocker(blocker: Blocker) -> list[str]:
 
 
 def _last(info: JobInfo) -> int | None:
-    """Return when something happened to it last."""
+    """Return the time of the job's last event."""
     times = [time for time in (info.enqueued, info.started, info.ended) if time is not None]
     return max(times) if times else None
 

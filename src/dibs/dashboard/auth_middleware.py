@@ -1,4 +1,4 @@
-"""What every request passes: who may come in, the cookies that say so, and headers that keep pages safe."""
+"""Middleware for every request: authentication, its cookies, and security headers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dibs.dashboard.access import SESSION, Access, is_loopback
 
-#: Everything comes from here; nothing is run or styled that stands in a page itself.
+#: Resources load only from this origin. Inline scripts and styles are blocked.
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -27,43 +27,43 @@ _HEADERS = {
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
 }
-#: Open to everybody: what the login page is made of.
+#: The login page and its assets need no authentication.
 _OPEN = ("/login", "/static/")
 
 Refuse = Callable[[Request, int, str], Response]
 
 
 class Cookies:
-    """The two cookies: a session, and a visitor's random value that forms repeat.
+    """The two cookies: the session, and a random visitor token that forms send back.
 
-    Browsers share cookies between the ports of a host, so their names have the port.
+    Browsers share cookies between the ports of a host, so the cookie names include the port.
     """
 
     def set_session(self, request: Request, response: Response, session: str) -> None:
-        """Give a session."""
+        """Set the session cookie."""
         self._set(request, response, "session", session, SESSION)
 
     def drop_session(self, request: Request, response: Response) -> None:
-        """Take it back."""
+        """Delete the session cookie."""
         response.delete_cookie(_name(request, "session"), path=_path(request))
 
     def session(self, request: Request) -> str | None:
-        """Return the session that a request has."""
+        """Return the request's session cookie."""
         return request.cookies.get(_name(request, "session"))
 
     def visitor_sent(self, request: Request) -> str | None:
-        """Return the visitor's value that a request has."""
+        """Return the visitor token that the request sent."""
         sent = request.cookies.get(_name(request, "visitor"))
         return sent if sent and re.fullmatch("[0-9a-f]{32}", sent) else None
 
     def visitor(self, request: Request) -> str:
-        """Return the visitor's value; a new one, which the answer will bring along, where there is none."""
+        """Return the visitor token. If there is none, create one, which the response will set."""
         value = self.visitor_sent(request) or getattr(request.state, "visitor", None) or secrets.token_hex(16)
         request.state.visitor = value
         return value
 
     def to_set(self, request: Request) -> str | None:
-        """Return the header that gives a new visitor their value; None: they have one."""
+        """Return the header that sets a new visitor token, or None if no new token is needed."""
         value = getattr(request.state, "visitor", None)
         if value is None or self.visitor_sent(request) is not None:
             return None
@@ -84,7 +84,7 @@ class Cookies:
 
 
 class AuthMiddleware:
-    """ASGI middleware around all of the site."""
+    """ASGI middleware that wraps the whole site."""
 
     def __init__(self, app: ASGIApp, *, access: Access, cookies: Cookies, is_local: bool, refuse: Refuse) -> None:
         self._app = app
@@ -94,7 +94,7 @@ class AuthMiddleware:
         self._refuse = refuse
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Let a request through, or answer it."""
+        """Pass a request to the app, or reject it."""
         if scope["type"] != "http":
             if scope["type"] == "lifespan":
                 await self._app(scope, receive, send)
@@ -122,8 +122,9 @@ class AuthMiddleware:
             await stopped(scope, receive, answer)
 
     def _stop(self, request: Request, inner: str) -> Response | None:
-        """Return the answer to a request that may not come in; None: it may."""
-        # A page of another site may have its own name point to this machine; its visitors' browsers then ask us.
+        """Return the response that rejects a request, or None if the request is allowed."""
+        # DNS rebinding: another site can point its name at this machine, so its visitors' browsers send requests
+        # here.
         if self._is_local and not is_loopback(request.headers.get("host", "")):
             return self._refuse(request, 403, "This dashboard only accepts requests for localhost.")
         if inner.startswith(_OPEN):
@@ -139,7 +140,7 @@ class AuthMiddleware:
 
 
 def _caching(inner: str, status: int) -> str:
-    # The address of a file changes when the file does.
+    # The URL of a static file changes with its content.
     return "public, max-age=31536000, immutable" if inner.startswith("/static/") and status == 200 else "no-store"
 
 

@@ -1,4 +1,4 @@
-"""The life of one job as a picture: what it waited for and what ran, one behind the other."""
+"""Lays out a job's timeline: its waits and its runs, in order."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from typing import NamedTuple
 
 from dibs.ledger.job_info import JobInfo, RunInfo
 
-#: In percent: what a part takes at least, that it can be seen.
+#: The minimum width of a part in percent, so that it is visible.
 _LEAST = 2.0
-#: In percent: what a part takes at least that says how long it was.
+#: The minimum width in percent at which a part is labeled with its duration.
 _TOLD = 7.0
 
 
 class Part(NamedTuple):
-    """A stretch of a job's life."""
+    """One interval of a job's timeline."""
 
-    #: "wait", "delay", or what came of a run; "running".
+    #: "wait", "delay", "running", or the outcome of a run.
     kind: str
     started: int
-    #: None: it lasts.
+    #: None if the part has not ended.
     ended: int | None
     took: int
-    #: Of the whole, in percent.
+    #: In percent of the whole timeline.
     left: float
     width: float
     is_told: bool
@@ -29,15 +29,15 @@ class Part(NamedTuple):
 
 
 class JobTimeline(NamedTuple):
-    """All of it."""
+    """All parts of a job's timeline."""
 
     parts: list[Part]
-    #: Short parts are drawn wider than they were.
+    #: Whether short parts are drawn wider than their true share.
     is_stretched: bool
 
 
 def draw(job: JobInfo, now: int) -> JobTimeline:
-    """Return the parts of a job's life up to now; none where nobody knows when it began."""
+    """Return a job's timeline up to now. A part whose start is unknown is omitted."""
     raw: list[tuple[str, int, int | None, RunInfo | None]] = []
     at = job.enqueued
     timed = [run for run in job.runs if run.started is not None]
@@ -53,7 +53,7 @@ def draw(job: JobInfo, now: int) -> JobTimeline:
 
 
 def _rest(job: JobInfo, at: int | None, now: int, has_run: bool) -> list[tuple[str, int, int | None, RunInfo | None]]:
-    """Return what is not over, or ended without a run."""
+    """Return the parts that are still in progress, or the wait of a job that ended without a run."""
     started = job.started if job.started is not None else now
     match job.status:
         case "running":
@@ -74,7 +74,7 @@ def _measure(raw: list[tuple[str, int, int | None, RunInfo | None]], now: int) -
     shares = [length / total * 100 for length in took]
     least = min(_LEAST, 100 / max(len(raw), 1))
     widened = [max(share, least) for share in shares]
-    # What the short ones got more is taken from the others, in proportion to what they have above the least.
+    # The width added to short parts is taken from the others, in proportion to their width above the minimum.
     spare = sum(width - least for width in widened)
     excess = sum(widened) - 100
     widths = [width - excess * (width - least) / spare if spare else 100 / len(raw) for width in widened]

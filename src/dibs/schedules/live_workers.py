@@ -1,4 +1,4 @@
-"""What the running workers can do for a schedule: its task's present options, and whether its jobs can run."""
+"""Checks a schedule against the running workers: its task's current options, and whether its jobs can run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dibs.schedules.records import Definition
 
 
 class LiveWorkers:
-    """The workers of one moment. A worker without a catalog may have any task, and one without queues any queue."""
+    """A snapshot of the workers. A worker without a catalog may have any task, and one without queues any queue."""
 
     def __init__(self, members: Iterable[Member]) -> None:
         newest_first = sorted(members, key=lambda member: member.started)[::-1]
@@ -19,7 +19,7 @@ class LiveWorkers:
         self._kinds = [(unpack_catalog(packed) if packed else None, queues) for packed, queues in kinds]
 
     def follow(self, definition: Definition) -> Definition:
-        """Apply the options of the newest worker that has the task. One that also consumes its queue comes first."""
+        """Apply the options of the newest worker that has the task. Prefer workers that also consume its queue."""
         task = definition.template.task or ""
         knowing = [(catalog, queues) for catalog, queues in self._kinds if catalog and task in catalog.tasks]
         running = [(catalog, queues) for catalog, queues in knowing if catalog.tasks[task].queue in queues]
@@ -35,7 +35,7 @@ class LiveWorkers:
         return None
 
     def is_stranded(self, definition: Definition, *, queue: str, task: str | None) -> bool:
-        """Tell whether a waiting job has a queue or a task that its schedule and all workers have left behind.
+        """Return whether a waiting job has a queue or a task that neither its schedule nor any worker still uses.
 
         A job like the schedule's next one is never stranded: releasing it would pile up jobs that cannot run.
         """

@@ -1,6 +1,6 @@
-"""The names that users bring from Celery, RQ and Dramatiq, and what to write in dibs.
+"""Error hints that map names from Celery, RQ and Dramatiq to their equivalents in dibs.
 
-They remain errors of the usual types (`AttributeError`, `TypeError`, `BadArguments`); only the message is added.
+The errors keep their usual types (`AttributeError`, `TypeError`, `BadArguments`). Only the hint is added.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, NoReturn, ParamSpec, TypeVar
 P = ParamSpec("P")
 R = TypeVar("R")
 
-#: From names, separated by spaces, to their replacement.
+#: Maps space-separated names to their replacement.
 Advice = Mapping[str, str]
 
 TASK_ATTRIBUTES: Advice = {
@@ -67,7 +67,7 @@ def advise(keywords: Iterable[str]) -> str:
 
 
 def explain_attributes(advice: Advice) -> Callable[[R], R]:
-    """Make a class name the replacement of these missing attributes. `__getattr__` would slow down all others."""
+    """Add hints to a class for these missing attributes. `__getattr__` would slow down all other attributes."""
 
     def decorate(kind: Any) -> Any:
         missing = {name: way for names, way in advice.items() for name in names.split()}

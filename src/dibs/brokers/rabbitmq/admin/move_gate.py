@@ -22,7 +22,7 @@ class GateSource:
         self.taker: Drainer | None = None
 
     def take(self, queues: Sequence[str], state: PurgeState) -> Generator[list[MoveItem]]:
-        """Yield batches of jobs. See `Source.take`."""
+        """Yield batches of jobs. See `MoveSource.take`."""
         self._coordinator = self._coordinator or self._gate.stand_by()
         if self._coordinator is None:
             return

@@ -9,5 +9,5 @@ unacknowledged until the job has ended, and sends copies to the workers in numbe
 while a worker's newest report, or an order that this report does not cover, has a job with that key. The owner stores
 nothing else: its successor receives the same jobs and reports.
 
-`owner.py`, `roster.py`, `holdings.py` and `reservation.py` decide without a connection or a clock.
+`leader_state.py`, `worker_registry.py`, `worker_state.py` and `reservation.py` need no connection and no clock.
 """

@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
 from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 
-#: No job starts while a report is made. So a report is reused for one second per this many jobs.
+#: No job starts while a report is built, so a report is cached for one second per this many jobs.
 _JOBS_PER_SECOND = 10_000
 
 
@@ -30,7 +30,7 @@ class Answers:
         self._reported_numbers: object = None
 
     def answer(self, question: Question, overrides: Mapping[str, int], now: int, *, is_full: bool) -> Answer:
-        """Answer a question. `overrides` has the numbers that were set by hand."""
+        """Answer a question. `overrides` holds the limits that were set manually."""
         match question.topic:
             case "counts":
                 return Answer(question.id, counts=self._count_ready(now))
@@ -43,7 +43,7 @@ class Answers:
                 assert_never(question.topic)
 
     def _count_ready(self, now: int) -> dict[str, int]:
-        """A job in an unreported order still counts. Otherwise `--burst` could end just before it arrives."""
+        """Count the due jobs. A job in an unreported order counts, or `--burst` could exit just before it arrives."""
         received = {token for peer in self._roster.peers.values() for token in peer.report.holds}
         jobs = self._backlog.jobs.values()
         return dict(Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received))

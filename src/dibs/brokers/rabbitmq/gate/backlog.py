@@ -45,9 +45,9 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     message: Message
     row: int | None
     size_bytes: int
-    #: Its unacknowledged delivery; None while a copy is on its way back.
+    #: Its unacknowledged delivery. None while a republished copy has not arrived yet.
     receipt: object = None
-    #: The owner's tick from which its time until the renewal counts.
+    #: The owner's tick at which its renewal timer started.
     since: int = 0
     #: Its renewal was postponed, because it was running.
     is_spared: bool = False
@@ -71,7 +71,7 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
         )
 
     def is_due(self, now: int) -> bool:
-        """Tell whether its delay is over."""
+        """Return whether its delay is over."""
         return (self.message.due or 0) <= now
 
 
@@ -122,7 +122,7 @@ class GatedJobs:
         return [self.jobs[token] for token in self.tokens.get(job_id, ())]
 
     def touch(self, job: GatedJob, tick: int) -> None:
-        """Restart a job's time until its renewal."""
+        """Restart a job's renewal timer."""
         job.since = tick
         self.jobs.move_to_end(job.token)
 
@@ -134,7 +134,7 @@ class GatedJobs:
         job.token = token
 
     def remove(self, job: GatedJob) -> None:
-        """Forget a job."""
+        """Remove a job."""
         del self.jobs[job.token]
         tokens = self.tokens[job.message.id]
         tokens.remove(job.token)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 #: With `ledger=off`, the pause between searches for the gate. The server logs an error for each one that fails.
 _SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
-#: How many round trips it may take to subscribe and receive a plain job, and the limit of that time in seconds.
+#: The round trips allowed for subscribing and receiving a plain job, and the maximum of that time in seconds.
 _ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
 
 
@@ -63,13 +63,13 @@ class GatedConsumer(RabbitConsumer):
             self._mailbox.wake()
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
-        """Join the gate with these numbers. See `Consumer.declare_limits`."""
+        """Join the gate with these limits. See `Consumer.declare_limits`."""
         self._check_process()
         self.uses_gate = True
         self._join().declare_limits(limits)
 
     def timeout(self) -> float | None:
-        """Return a short time while room is reserved for jobs that may never come."""
+        """Return a short timeout while room is reserved for jobs that may never arrive."""
         return PICKUP_TIMEOUT if self._is_reserving else None
 
     def receive(self, limit: int) -> list[Delivery]:

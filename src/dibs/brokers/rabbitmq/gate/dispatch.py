@@ -13,7 +13,7 @@ from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.waitlist import Ticket, Waitlist
 from dibs.model.keys import mark_undeclared
 
-#: About the most bytes of jobs that one step loads for its orders, and for its copies.
+#: The approximate maximum bytes of jobs that one step loads for its orders, and for its copies.
 STEP_BYTES = 8 * 1024 * 1024
 
 
@@ -44,9 +44,9 @@ class Dispatcher:
         return min((at for at in map(self._waitlist.next_time, queues) if at and at > now), default=None)
 
     def select(self, peer: Peer, now: int, *, is_full: bool, gains_room: bool) -> None:
-        """Fix the jobs that a move or a purge gets, so that producers cannot keep it going for ever.
+        """Select the jobs of a move or a purge up front, so that producers cannot keep it running forever.
 
-        `gains_room` says that a full owner can read further jobs after this step, even if it selects none.
+        `gains_room` means that a full owner can read more jobs after this step, even if it selects none.
         """
         queues, is_due = set(peer.report.offer.queues), peer.report.offer.takes == "ready"
         tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]

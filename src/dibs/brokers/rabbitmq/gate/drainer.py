@@ -1,6 +1,6 @@
 """Takes waiting jobs out of the gate, for a move or a purge.
 
-To the owner, a taker is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
+To the owner, a drainer is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
 """
 
 from __future__ import annotations
@@ -43,21 +43,21 @@ class Drainer:
         self._is_over = self._is_lost = False
         self._heard = 0.0
         self._news = asyncio.Event()
-        #: The tokens that may be stored elsewhere. The next move sees that by their `returns`.
+        #: The tokens of jobs that may already be stored elsewhere. The next move detects them by their `returns`.
         self.doubtful: set[str] = set()
         self._reporter = Reporter(context, self)
         self._link = Candidate(context.address, "gate-taker", self._reporter.serve)
 
     def take(self) -> list[Assignment]:
-        """Return the next batch. An empty one is the end."""
+        """Return the next batch. An empty batch means that no jobs are left."""
         return self._link.run(self._take, _TAKEOVER_TIMEOUT, _DOING)
 
     def end(self, jobs: Collection[Assignment]) -> None:
-        """Delete jobs for good."""
+        """Delete jobs permanently."""
         self._link.run(partial(self._end, jobs), self._timeout, _DOING)
 
     def close(self) -> None:
-        """Give back the jobs that have not ended, and disconnect."""
+        """Release the jobs that have not ended, and disconnect."""
         if self._reporter.is_connected:
             with contextlib.suppress(BrokerError):  # the owner notices the lost inbox
                 self._link.run(self._leave, self._timeout, _DOING)

@@ -1,4 +1,4 @@
-"""Says why a worker starts no unique or limited job: once in the log, and in roll calls.
+"""Reports why a worker starts no unique or limited job: once in the log, and in roll calls.
 
 The gate works if an owner sends orders. Until then, an error of either of its two connections is the cause.
 """
@@ -40,7 +40,7 @@ class GateHealth:
         standstill.watch(link)
 
     def on_order(self, *, held: int, is_full: bool) -> None:
-        """Note that the gate works. See `Holdings` for the arguments."""
+        """Record that the gate works. See `WorkerState` for the arguments."""
         self._heard = time.monotonic()
         if _PART in self._shown:
             for standstill, link in self._watched:

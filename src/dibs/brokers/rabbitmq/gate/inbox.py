@@ -1,6 +1,6 @@
 """The exclusive queue in which a process receives the owner's orders or answers. It disappears with its connection.
 
-A message travels in parts, because an order with a job of the largest size would exceed the server's limit.
+A message is split into parts, because an order with a job of the maximum size would exceed the server's limit.
 """
 
 from __future__ import annotations

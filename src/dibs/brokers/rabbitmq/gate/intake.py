@@ -56,7 +56,7 @@ class Intake:
             channel = await Channel.open(connection)
             self.channels.append(channel)
             self._prefetch += window
-            # Consumers of equal priority would get jobs by turns, and their channels would overtake each other.
+            # Consumers of equal priority would get jobs round-robin, and their channels would overtake each other.
             on_message = partial(self._on_message, channel)
             await subscribe(channel, self._queue, on_message, prefetch=window, priority=-len(self.channels))
         return True

@@ -45,7 +45,7 @@ _SILENT_BEATS = 4
 
 
 class GateLeader:
-    """A connection and a thread, which are idle while another process is the owner."""
+    """A candidate for owner. Its connection and thread are idle while another process is the owner."""
 
     def __init__(self, context: GateContext) -> None:
         self._context = context
@@ -62,7 +62,7 @@ class GateLeader:
                 self.link.post(term.news.set)
 
     def close(self) -> None:
-        """Finish the reports that were sent so far, and resign."""
+        """Process the reports that were sent so far, and resign."""
         term = self._term
         if term is not None and term.owner.is_ready and self.link.is_alive:
             with contextlib.suppress(DibsError):
@@ -122,7 +122,7 @@ class _Term:
             is_last = self._is_finishing
             if time.monotonic() >= tick_at:
                 tick_at = time.monotonic() + TICK
-                if not self._is_blocked:  # in an alarm no worker can report
+                if not self._is_blocked:  # no worker can report during a server alarm
                     self.owner.tick()
             step = self.owner.step(now_ms(), is_full=is_full)
             await self._carry_out(step)

@@ -31,9 +31,9 @@ from dibs.model.merging import DroppedHeader, bring_forward, find_dropped
 from dibs.model.message import Message
 from dibs.outcome import Cancelled
 
-#: Ticks after which a job is published again, against the consumer timeout and the growth of the queue's log.
+#: Ticks after which a job is republished, to avoid the consumer timeout and to limit the growth of the queue's log.
 RENEW_AFTER = 600
-#: Redeliveries after which it is published again, because a policy may set a delivery limit.
+#: Redeliveries after which a job is republished, because a policy may set a delivery limit.
 _MAX_REDELIVERIES = 5
 #: Ticks without a report until the owner sends itself a marker, and resigns: a partition may have replaced it.
 _PROBE_AFTER, RESIGN_AFTER = 5, 30
@@ -109,7 +109,7 @@ class LeaderState:
         return self._marker_sent > 0
 
     def on_report(self, signal: Signal | None, receipt: object) -> None:
-        """Take a message from the queue of reports."""
+        """Handle a message from the queue of reports."""
         self._silence = 0
         match signal:
             case Report():
@@ -125,7 +125,7 @@ class LeaderState:
                     self.roster.call_roll()
 
     def on_job(self, message: Message, stamp: Stamp, receipt: object, redeliveries: int = 0) -> None:
-        """Take a job from the queue of jobs."""
+        """Handle a job from the queue of jobs."""
         for token in stamp.replaces:
             self._end(token)
         if stamp.token in self._ended:
@@ -143,7 +143,7 @@ class LeaderState:
             self._stale.add(job.token)
 
     def on_notice(self, signal: Signal | None, receipt: object) -> None:
-        """Take any other message from the queue of jobs."""
+        """Handle any other message from the queue of jobs."""
         self._step.acknowledged.append(receipt)
         if isinstance(signal, CancelNotice):
             self._arrivals.append(signal)
@@ -151,7 +151,7 @@ class LeaderState:
             self._marker_read = max(self._marker_read, signal.count)
 
     def tick(self) -> None:
-        """Note that `TICK` seconds have passed."""
+        """Record that `TICK` seconds have passed."""
         self._ticks += 1
         self._silence += 1
         self.roster.tick()
@@ -164,7 +164,7 @@ class LeaderState:
             self._step.acknowledged.append(self._spent.popleft()[1])
 
     def step(self, now: int, *, is_full: bool = False) -> Step:
-        """Decide all that can be decided. `is_full` says that the caller can read no more jobs for now.
+        """Make all pending decisions. `is_full` means that the caller cannot read more jobs for now.
 
         Raises:
             BrokerUnavailable: another owner may have been elected. The caller must close its connection.
@@ -311,7 +311,7 @@ class LeaderState:
             return None
         while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
             waiting = self._backlog.jobs[ticket.token]
-            if waiting.message.id == call.keys.follows:  # its worker was lost, or gave it back
+            if waiting.message.id == call.keys.follows:  # its worker was lost, or released it
                 return None
             if not self._was_cancelled(waiting, before=call):
                 return waiting
@@ -323,7 +323,7 @@ class LeaderState:
         return None
 
     def _merge(self, call: GatedJob, target: GatedJob, now: int) -> bool:
-        """End a call, and bring its target forward. Return False if the target runs, and so stays as it is."""
+        """End a call, and bring its target forward. Return False if the target is running, and so is unchanged."""
         message, is_waiting = self._backlog.load(call), target.token not in self.roster.holders
         if target.token not in self._kept:
             self._kept[target.token] = self._backlog.load(target).headers
@@ -345,7 +345,7 @@ class LeaderState:
         return is_waiting
 
     def _merge_again(self, token: str) -> None:
-        """Reconsider the call that arrived while this job was on its way to a worker that then declined it."""
+        """Retry the merge of a call that arrived while this job was in transit to a worker that declined it."""
         job = self._backlog.jobs.get(token)
         if job is not None and (ticket := self._waitlist.find_waiting(job.keys.unique, 0)) is not None:
             call = self._backlog.jobs[ticket.token]

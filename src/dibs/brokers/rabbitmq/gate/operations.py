@@ -50,7 +50,7 @@ class RabbitGate:
         write_control: Callable[[list[Entry], str], None],
         is_used_here: Callable[[], bool],
     ) -> None:
-        """`read_control` brings `context.control` up to date. `is_used_here` knows this process's own use."""
+        """`read_control` refreshes `context.control`. `is_used_here` returns whether this process uses the gate."""
         self.context = context
         self._ledger = ledger
         self._read_control = read_control
@@ -79,12 +79,12 @@ class RabbitGate:
         return [] if answer is None else answer.blockers
 
     def overrides(self) -> dict[str, int]:
-        """Return the numbers in the control stream. See `Gate.overrides`."""
+        """Return the limits that are set in the control stream. See `Gate.overrides`."""
         self._read_control()
         return dict(self.context.control.limits)
 
     def override(self, name: str, running: int | None) -> None:
-        """Store a number in the control stream. See `Gate.override`."""
+        """Store a limit in the control stream. See `Gate.override`."""
         self._write_control([LimitSet(name, running)], f"setting the limit {name!r}")
         self._read_control()
         deadline = time.monotonic() + _ECHO_TIMEOUT
@@ -113,7 +113,7 @@ class RabbitGate:
         return counts if consumers else {queue: min(count, unread) for queue, count in counts.items()}
 
     def announce_cancel(self, ids: Collection[str]) -> list[str]:
-        """Tell the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
+        """Notify the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
 
         The notice keeps a later call from being merged into a cancelled job. Without a gate, the server returns it.
         """

@@ -29,7 +29,7 @@ from dibs.brokers.rabbitmq.queues.republisher import Republisher
 from dibs.errors import DibsError
 from dibs.model.message import Delivery, now_ms
 
-#: Seconds for which `Order.has_more` is believed. A live owner repeats it at every tick.
+#: Seconds for which `Order.has_more` stays valid. A live owner repeats it at every tick.
 _HINT_LIFETIME = 2 * TICK
 #: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
 _OVER_TIMEOUT = 5.0
@@ -70,7 +70,7 @@ class Participant:
         self.link.post(health.watch, self.link)
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
-        """Report these numbers from now on."""
+        """Report these limits from now on."""
         self._declared = Offer(limits=dict(limits), declared=time.time_ns())
         self.link.post(self.reporter.report_soon)
 
@@ -161,7 +161,7 @@ class Participant:
         records: Sequence[tuple[HeldMessage, Replacement]],
         released: Sequence[HeldMessage],
     ) -> None:
-        """Finish `done`, publish the replacements in `records`, and give `released` back."""
+        """Finish `done`, publish the replacements in `records`, and requeue `released`."""
         for receipt, record in records:
             receipt.replacement = replace(record, retried=_token(receipt))
         over = [*done, *(receipt for receipt, _ in records)]
@@ -177,12 +177,12 @@ class Participant:
             self._holdings.give_back(self._forget(receipt))
 
     async def leave(self, connection: Connection) -> None:
-        """Give back the unsettled jobs, store the pending outcomes, and send the last report."""
+        """Release the unsettled jobs, store the pending outcomes, and send the last report."""
         self._queues = ()
         self._decline_arrived(lambda *_: True)
         self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
         try:
-            if self._withheld:  # the owner may be leaving too, so the server's confirm must do
+            if self._withheld:  # the owner may be leaving too, so wait only for the server's confirm
                 await self.reporter.flush()
                 self._store_withheld(list(self._withheld))
             await self._republisher.finish()
@@ -204,7 +204,7 @@ class Participant:
         return Delivery(message=message, receipt=receipt, returns=message.returns)
 
     def _check_pickup(self, arrival: float) -> None:
-        """Give back the jobs that the worker has not taken in time. Another worker may be idle."""
+        """Decline the jobs that the worker has not taken in time. Another worker may be idle."""
         with self._lock:
             if self._arrived and self._arrived[0][0] <= arrival:
                 self._room = 0
@@ -228,7 +228,7 @@ class Participant:
         self._advance_all([receipt])
 
     def _advance_all(self, receipts: Iterable[HeldMessage]) -> None:
-        """Take the next step of each outcome. Its confirm leads back here."""
+        """Take the next step of each outcome. The step's confirm calls this method again."""
         unrecorded = []
         for receipt in receipts:
             if receipt.replacement is None and receipt.entry is None and receipt.follow_ups:

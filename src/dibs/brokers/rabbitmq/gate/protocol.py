@@ -31,7 +31,7 @@ class Hold(_Fields, frozen=True):
 
     #: None if the job will not run: it has expired, or is being moved or purged.
     keys: Keys | None
-    #: How many workers had vanished with the job when it was ordered.
+    #: How many workers had been lost while holding the job, at the time of the order.
     returns: int = 0
     #: Its run is over, so a new call must not be skipped.
     is_over: bool = False
@@ -44,7 +44,7 @@ class Offer(_Fields, frozen=True):
     queues: list[str] = []
     #: How many jobs it wants beyond those that it holds.
     room: int = 0
-    #: The numbers of the limits in its code, and when it declared them, in ns since 1970.
+    #: The limits in its code, and when it declared them, in ns since 1970.
     limits: dict[str, int] = {}
     declared: int = 0
     #: Set by a move or a purge, which takes the waiting jobs in this state regardless of their keys.
@@ -63,7 +63,7 @@ class Report(_Fields, frozen=True, tag="report"):
     holds: dict[str, Hold] = {}
     #: The tokens that ended, repeated until a report with them is confirmed.
     ended: list[str] = []
-    #: The tokens that it gives back because it had no room for them.
+    #: The tokens that it releases because it had no room for them.
     declined: list[str] = []
     #: The tokens that it has held since an earlier connection.
     lost: list[str] = []

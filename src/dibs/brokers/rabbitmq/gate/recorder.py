@@ -14,7 +14,7 @@ from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.producer import Producer
 
 _RECORD_ENTRIES = 500
-#: Seconds after which the owner goes on without the confirm. The journal keeps trying.
+#: Seconds after which the owner continues without the confirm. The journal keeps retrying.
 _TIMEOUT = 5.0
 
 

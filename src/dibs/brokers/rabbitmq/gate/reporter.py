@@ -28,11 +28,11 @@ class Recipient(Protocol):
         ...
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
-        """Take the new jobs of an accepted order."""
+        """Handle the new jobs of an accepted order."""
         ...
 
     def on_connection(self, *, is_open: bool) -> None:
-        """Note that the inbox was opened or lost."""
+        """Handle the opening or the loss of the inbox."""
         ...
 
 
@@ -93,7 +93,7 @@ class Reporter:
     async def leave(self, connection: Connection) -> None:
         """Send the last report. A job that it still holds counts as lost with its worker."""
         if self._is_blocked and not self.holdings.ended:
-            return  # nothing is worth waiting for the end of the alarm
+            return  # no job has ended, so do not wait for the alarm to clear
         await self.flush()
         self._publisher = None
         await publish_confirmed(connection, [to_reports(Gone(self.holdings.inbox), self._context.names)])

@@ -20,7 +20,7 @@ class Reservation:
         self._expected_until = 0.0
 
     def expects_plain(self, overdue_count: int, now: float) -> bool:
-        """Tell whether a requeued plain job may still wait. `overdue_count` grows with each such requeue."""
+        """Return whether a requeued plain job may still be waiting. `overdue_count` grows with each such requeue."""
         if overdue_count != self._overdue_count:
             self._overdue_count, self._expected_until = overdue_count, math.inf
         return now < self._expected_until
@@ -30,7 +30,7 @@ class Reservation:
         return max(0, min(room, (room + self._lead + 1) // 2))
 
     def offer_plain(self, deadline: float) -> None:
-        """Note that plain jobs have room. If none comes by the first such deadline, other workers took them."""
+        """Record that plain jobs have room. If none arrives by the earliest deadline, other workers took them."""
         self._expected_until = min(self._expected_until, deadline)
 
     def count(self, gated: int, plain: int, *, is_contested: bool) -> None:

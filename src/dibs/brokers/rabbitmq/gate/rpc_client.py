@@ -1,4 +1,4 @@
-"""Sends questions to the gate's owner. It has its own connection, because an alarm blocks any that publishes."""
+"""Sends questions to the gate's owner, on a separate connection: an alarm blocks every connection that publishes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from dibs.model.url import Address
 
 #: RabbitMQ counts no consumers if a quorum queue does not answer it within this many seconds.
 _SERVER_TIMEOUT = 0.25
-#: How many such slow counts of 0 are believed. On a slow network, every count takes that long.
+#: After this many slow counts of 0, the count is trusted. On a slow network, every count takes that long.
 _SLOW_COUNTS = 5
 
 

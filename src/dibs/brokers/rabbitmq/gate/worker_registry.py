@@ -1,4 +1,4 @@
-"""The workers as the owner knows them, and the keys that they use.
+"""The owner's view of the workers, and of the keys that they use.
 
 A worker holds the jobs in its newest report, and those in the orders above that report's `seen`.
 """
@@ -37,7 +37,7 @@ class Peer:
         self.assigned: list[Assignment] = []
         self.cancelled: list[str] = []
         self.over: list[str] = []
-        #: For a move or a purge: the tokens that it has yet to get, and whether to select again after them.
+        #: For a move or a purge: the tokens that are still to be assigned, and whether to select again after them.
         self.selection: deque[str] | None = None
         self.needs_selection = True
 
@@ -59,7 +59,7 @@ class WorkerRegistry:
         self.holders: dict[str, list[Peer]] = {}
         #: The held token of each unique key.
         self._unique: dict[str, str] = {}
-        #: Each limit's number in the code of the worker that declared it last. It is replaced, never changed.
+        #: Each limit's value, from the worker that declared it last. The dict is replaced, never mutated.
         self.declared_limits: dict[str, int] = {}
         #: 0 until the roll call begins.
         self.term = 0
@@ -104,7 +104,7 @@ class WorkerRegistry:
         return self._free(peer, list(peer.holds.keys() - report.holds.keys() - peer.unseen.keys()))
 
     def remove(self, peer: Peer) -> list[str]:
-        """Forget a peer, and return the tokens that it held."""
+        """Remove a peer, and return the tokens that it held."""
         del self.peers[peer.inbox]
         self._collect_limits()
         return self._free(peer, list(peer.holds))
@@ -123,7 +123,7 @@ class WorkerRegistry:
             peer.is_gone |= peer.silence > self._max_silence
 
     def on_undelivered(self, inbox: str, *, is_returned: bool) -> None:
-        """Note that the server returned or refused an order."""
+        """Record that the server returned or refused an order."""
         peer = self.peers.get(inbox)
         if peer is not None and not peer.is_gone and (is_returned or peer.silence >= _UNREACHABLE):
             peer.is_gone = peer.needs_order = True

@@ -9,7 +9,7 @@ from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Offer,
 
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
-#: The most that one more job adds to a report, and that a held job can add later, as lost and as over.
+#: The maximum bytes that one more job adds to a report, and that a held job adds later when it is lost and over.
 _HOLD_BYTES, _GROWTH_BYTES = 1300, 40
 
 
@@ -22,7 +22,7 @@ class WorkerState:
         self.holds: dict[str, Hold] = {}
         #: The ended tokens that no confirmed report contains.
         self.ended: set[str] = set()
-        #: The last report offered no room, only because it could name no further job.
+        #: The last report offered no room, only because no further job would fit into a report.
         self.is_full = False
         self._serial = 0
         self._declined: list[str] = []
@@ -43,7 +43,7 @@ class WorkerState:
         return jobs
 
     def mark_over(self, token: str) -> bool:
-        """Note that a run is over. Return whether the owner must know that before the outcome is stored."""
+        """Mark a run as over. Return whether the owner must know that before the outcome is stored."""
         hold = self.holds[token]
         if hold.keys is None or not (hold.keys.skips or hold.keys.follows):  # a follow-up's task may skip
             return False
@@ -56,12 +56,12 @@ class WorkerState:
         self.ended.add(token)
 
     def give_back(self, token: str) -> None:
-        """Let a job wait again in its old place."""
+        """Release a job, so that it waits again in its old position."""
         self.holds.pop(token, None)
         self._lost.discard(token)
 
     def decline(self, token: str) -> None:
-        """Give back a job that the worker never saw."""
+        """Release a job that the worker never saw."""
         self.give_back(token)
         self._declined.append(token)
 
@@ -78,11 +78,11 @@ class WorkerState:
         return report if room == offer.room else replace(report, offer=replace(offer, room=room))
 
     def confirm(self, report: Report) -> None:
-        """Note that the server has stored a report."""
+        """Record that the server has stored a report."""
         self.ended.difference_update(report.ended)
 
 
 def _count_fitting(report: Report) -> int:
-    """Return how many more jobs a later report can name."""
+    """Return how many more jobs fit into a later report."""
     size = len(msgspec.msgpack.encode(report)) + _GROWTH_BYTES * len(report.holds)
     return max((_REPORT_BYTES - size) // _HOLD_BYTES, 0 if report.holds else 1)

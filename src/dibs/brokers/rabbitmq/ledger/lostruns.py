@@ -1,7 +1,7 @@
-"""Runs that were lost with their workers: they began, and instead of their end another run came.
+"""Runs that were lost with their workers: they started, and another run followed instead of their end.
 
-What is told of them is made anew from all that is known whenever something is said of their job, so it comes to the
-same in whatever order that was said. The tables are those of `index.py`.
+These runs are recomputed from all known entries whenever their job gets a new entry, so the result does not depend on
+the order of the entries. The tables are defined in `index.py`.
 """
 
 from __future__ import annotations

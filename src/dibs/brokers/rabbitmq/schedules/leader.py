@@ -26,9 +26,9 @@ from dibs.schedules.records import Record
 
 #: The longest sleep in seconds, after which the owner notices a jump of the clock.
 _POLL = 1.0
-#: Seconds between two checks of the workers, and for which a missing worker may still reconnect.
+#: Seconds between two checks of the workers, and seconds in which a missing worker may still reconnect.
 _PING_EVERY, _RECONNECT_GRACE = 2.0, 10.0
-#: Seconds after which a turn that the server does not answer ends the term.
+#: Seconds after which the term ends if the server does not respond during a turn.
 _TURN_TIMEOUT = 60.0
 #: Schedules per turn.
 _BATCH = 1000
@@ -51,7 +51,7 @@ class ScheduleLeader:
         self._crew = LiveWorkers(())
         #: No schedule is due while the clock is in this range, so an idle owner never scans them.
         self._idle_from, self._idle_until = 0, 0.0
-        #: Due ticks wait for the next turn, or for the search for a job.
+        #: Whether due ticks wait for the next turn, or for the search for a job.
         self._is_behind = False
         #: The schedules whose due ticks wait for a failing queue, each with that queue.
         self._blocked: dict[str, str] = {}
@@ -59,7 +59,7 @@ class ScheduleLeader:
         outbox.on_answers = log.news.set
 
     async def run(self) -> None:
-        """Work until this worker has left. Raises if it can no longer be the owner."""
+        """Run until this worker has left. Raise if it can no longer be the owner."""
         async with asyncio.timeout(_TURN_TIMEOUT):
             await self._log.append([Elected(self._token)])
         while self._token in self._state.members:
