@@ -17,12 +17,14 @@ read_at, write_at = os.pread, os.pwrite
 
 
 class DiskSpace(NamedTuple):
-    """The size of a file system."""
+    """The room for writes on a file system."""
 
     #: 0 if it has no limit, like ramfs.
     total_bytes: int
     #: Without the blocks that are reserved for root.
     free_bytes: int
+    is_read_only: bool
+    is_out_of_inodes: bool
 
 
 def create_private(path: Path) -> int:
@@ -65,4 +67,9 @@ def allocate(descriptor: int, size: int) -> None:
 def disk_space(path: Path) -> DiskSpace:
     """Measure the file system that holds `path`."""
     disk = os.statvfs(path)
-    return DiskSpace(disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize)
+    return DiskSpace(
+        total_bytes=disk.f_blocks * disk.f_frsize,
+        free_bytes=disk.f_bavail * disk.f_frsize,
+        is_read_only=bool(disk.f_flag & os.ST_RDONLY),
+        is_out_of_inodes=bool(disk.f_files) and not disk.f_favail,  # Btrfs has no limit, and reports 0 for both
+    )

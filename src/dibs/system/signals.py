@@ -39,6 +39,11 @@ def blocked(number: int) -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
+def is_stop_blocked() -> bool:
+    """Tell whether this thread blocks SIGINT, SIGTERM or SIGQUIT, as it does inside a C handler of that signal."""
+    return bool(signal.pthread_sigmask(signal.SIG_BLOCK, ()) & {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT})
+
+
 def reset_inherited() -> None:
     """Unblock all signals, and give the stop signals their defaults. A program inherits blocked and ignored ones."""
     signal.pthread_sigmask(signal.SIG_SETMASK, ())

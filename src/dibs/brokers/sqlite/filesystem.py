@@ -6,12 +6,12 @@ So do two containers that have the file in common but not its directory.
 
 from __future__ import annotations
 
-import os
 import re
 from contextlib import suppress
 from pathlib import Path
 
 from dibs.errors import StoreUnusable
+from dibs.system.files import disk_space
 
 _MOUNTS = Path("/proc/self/mountinfo")
 #: Types, or beginnings of types, that another kernel may write to as well.
@@ -87,7 +87,7 @@ def check_mount(path: Path) -> None:
 def explain_read_only(path: Path) -> str | None:
     """Return the cause and the way out if the volume of `path` is read-only."""
     with suppress(OSError):
-        if os.statvfs(path.parent).f_flag & os.ST_RDONLY:
+        if disk_space(path.parent).is_read_only:
             return (
                 f"The volume of {path} is mounted read-only: nothing was stored. Mount it for writing. In a "
                 "container, add a writable volume; under systemd, set ReadWritePaths. A disk error can also cause "
@@ -99,8 +99,7 @@ def explain_read_only(path: Path) -> str | None:
 def explain_inodes(path: Path) -> str | None:
     """Return the cause and the way out if the volume of `path` cannot take another file."""
     with suppress(OSError):
-        disk = os.statvfs(path.parent)
-        if disk.f_files and not disk.f_favail:  # Btrfs has no limit, and reports 0 for both
+        if disk_space(path.parent).is_out_of_inodes:
             return f"The disk of {path} has no free inodes: nothing was stored. Delete some other files (see df -i)."
     return None
 
