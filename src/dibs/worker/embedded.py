@@ -43,7 +43,7 @@ _PARAMETERS = {
 
 
 def main(host: socket.socket) -> int:
-    """Run the worker that the host asks for, and return the exit code."""
+    """Run the worker that the host requests, and return the exit code."""
     reset_inherited()
     host.setblocking(True)
     with host.makefile("rb", buffering=0) as reader:  # a buffer could swallow STOP
@@ -90,7 +90,7 @@ def _check_registered(launch: Launch, ready: Ready) -> None:
 
 
 def _is_outage(error: errors.DibsError) -> bool:
-    """Tell whether the broker is unreachable or busy, or its disk is full or failing."""
+    """Return whether the broker is unreachable or busy, or its disk is full or failing."""
     cause = error.__cause__
     return (
         isinstance(error, errors.BrokerUnavailable | errors.BrokerBusy | errors.HandoverUncertain)

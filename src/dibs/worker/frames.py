@@ -1,6 +1,7 @@
-"""What supervisor and executor say to each other, and its form on the socket between them.
+"""The messages between a supervisor and an executor, and their encoding on the socket.
 
-A frame is four bytes of length, big-endian, and a msgpack value. Many go in one system call, both ways.
+A frame is a four-byte big-endian length, followed by a msgpack value. In both directions, many frames can share one
+system call.
 """
 
 from __future__ import annotations
@@ -19,22 +20,22 @@ from dibs.outcome import Outcome, Reason
 
 _LENGTH = struct.Struct(">I")
 _NO_LENGTH = bytes(4)
-#: Bytes of the longest frame: the largest body that a broker takes, and some. Below what any four printable
-#: characters would mean, so a task that prints to the wrong descriptor is found out.
+#: The maximum frame size in bytes: the largest body that a broker accepts, plus a margin. Any four printable
+#: characters decode to a larger length, so a task that prints to the wrong descriptor is detected.
 _LONGEST = 513 * 1024 * 1024
 
 
 class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
-    """To a new executor, first: what to import and how much to run at once."""
+    """The first frame to a new executor: the app to import and the number of slots."""
 
     #: `module:app`.
     app: str
-    #: The broker's URL, where the command line gave one. It may hold a password, so it goes this way: everybody
-    #: on the machine can read a process's arguments.
+    #: The broker's URL, if the command line gave one. It is sent in a frame because it may contain a password, and
+    #: every user of the machine can read a process's arguments.
     url: str | None
-    #: How many jobs run at a time.
+    #: The number of jobs that run concurrently.
     slots: int
-    #: The log is written as JSON.
+    #: Whether the log is written as JSON.
     logs_json: bool = False
     #: See `WorkerOptions`.
     path: tuple[bytes, ...] = ()
@@ -43,34 +44,34 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """To an executor: run this."""
+    """To an executor: run this job."""
 
-    #: The supervisor's number for this run, which the answer repeats.
+    #: The supervisor's number for this run, which the reply repeats.
     number: int
-    #: Which permit it needs: see `line.py`.
+    #: The permit that this job needs. See `executor/ipc.py`.
     epoch: int
     message: Message
 
 
 class Keep(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """To an executor: hold the descriptors that come along open as long as you live."""
+    """To an executor: keep the attached descriptors open until exit."""
 
 
 class Stop(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """To an executor: no job will follow; run the stop hooks and end."""
+    """To an executor: no more jobs will follow. Run the stop hooks and exit."""
 
 
 class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     """From an executor: the app is imported and the start hooks have run."""
 
-    #: Of the app's broker, with its password.
+    #: The URL of the app's broker, including its password.
     url: str
     namespace: str
     #: Whether the app may declare queues.
     may_declare: bool
     #: Every queue that the app names.
     queues: list[Queue]
-    #: Names of its tasks.
+    #: The names of the app's tasks.
     tasks: list[str]
     on_dead: list[DeathHandler] = []
     gating: Gating = msgspec.field(default_factory=Gating)
@@ -83,55 +84,55 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
-    """From an executor: the app can't be imported, or a start hook failed."""
+    """From an executor: the app cannot be imported, or a start hook failed."""
 
     #: One line, or a traceback.
     error: str
 
 
 class Finished(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """From an executor: what came of a run."""
+    """From an executor: the outcome of a run."""
 
     number: int
     outcome: Outcome
 
 
 class TimerStarted(msgspec.Struct, frozen=True, tag=7, array_like=True):
-    """From an executor: a run with a time limit begins. What is to follow should it have to be killed for it."""
+    """From an executor: a run with a time limit begins. Includes the outcome to use if the run must be killed."""
 
     number: int
-    #: Seconds that it may take.
+    #: The time limit in seconds.
     timeout: float
-    #: Seconds until it is to be tried again; None: it is to be set aside.
+    #: Seconds until the retry. None if the job must be buried instead.
     delay: float | None
-    #: Why it is set aside then.
+    #: The dead letter's reason, if the job is buried.
     reason: Reason
 
 
 class Overdue(msgspec.Struct, frozen=True, tag=8, array_like=True):
-    """From an executor: a run was asked to end for its time limit, and goes on."""
+    """From an executor: a run was interrupted at its time limit, but is still running."""
 
     number: int
 
 
 class RecycleRequest(msgspec.Struct, frozen=True, tag=9, array_like=True):
-    """From an executor: a thread of it was interrupted, so another one is to take its place."""
+    """From an executor: one of its threads was interrupted, so the executor must be replaced."""
 
 
 class Lost(msgspec.Struct, frozen=True, tag=10, array_like=True):
-    """To an executor: which of its runs are of jobs that the broker has taken back, as of now."""
+    """To an executor: the current list of its runs whose jobs the broker has taken back."""
 
     numbers: list[int]
 
 
 class CancelRuns(msgspec.Struct, frozen=True, tag=11, array_like=True):
-    """To an executor: which of its runs are to be ended, as of now."""
+    """To an executor: the current list of its runs that must be cancelled."""
 
     numbers: list[int]
 
 
 class ProgressFrame(msgspec.Struct, frozen=True, tag=12, array_like=True):
-    """From an executor: what a run says of itself."""
+    """From an executor: a run's progress and log."""
 
     number: int
     note: Note
@@ -179,7 +180,7 @@ Frame = (
 
 
 class FrameReader:
-    """Turns the bytes of a socket back into frames."""
+    """Decodes the bytes from a socket into frames."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -205,7 +206,7 @@ class FrameReader:
             except msgspec.DecodeError:
                 if not frames:
                     raise
-                break  # those before it count; the next call raises
+                break  # return the earlier frames; the next call raises
             start = end
         if start:
             del buffer[:start]
@@ -213,7 +214,7 @@ class FrameReader:
 
 
 def pack(frames: Iterable[Frame]) -> bytearray:
-    """Return frames as the bytes that carry them."""
+    """Encode frames as bytes."""
     packed = bytearray()
     for frame in frames:
         append(packed, frame)
@@ -221,7 +222,7 @@ def pack(frames: Iterable[Frame]) -> bytearray:
 
 
 def append(packed: bytearray, frame: Frame) -> None:
-    """Put the bytes of one more frame behind those of others."""
+    """Encode one frame and append it to `packed`."""
     start = len(packed)
     packed += _NO_LENGTH
     _ENCODER.encode_into(frame, packed, -1)

@@ -1,7 +1,7 @@
-"""`--log json`: a worker's log as one JSON object a line, for programs that collect logs.
+"""`--log json`: writes a worker's log as one JSON object per line, for log collectors.
 
-What dibs logs is a fixed sentence with fields behind it, `job set aside job=%s task=%s`: the fields are read off that
-sentence, not off what it became, so that no value can pass for another field.
+A log message of dibs is a fixed sentence followed by fields: `job set aside job=%s task=%s`. The fields are parsed
+from the format string, not from the formatted message, so a value cannot be mistaken for another field.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _PLACE = re.compile(r"(?:\s*\b(?P<name>\w+)=)?(?P<place>%(?:%|[-+ #0]*\d*(?:\.\d
 
 
 def log_as_json() -> None:
-    """Have all that is logged from now on written so, and a fault that ends this process too."""
+    """Format all further log records as JSON, including an uncaught exception that ends this process."""
     for handler in logging.getLogger().handlers:
         handler.setFormatter(JsonFormatter())
     sys.excepthook = _log_fault
@@ -33,10 +33,10 @@ def _log_fault(kind: type[BaseException], error: BaseException, trace: Traceback
 
 
 class JsonFormatter(logging.Formatter):
-    """Makes a line of a record."""
+    """Formats a record as one line of JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return one JSON object: time, level, logger, message, and the fields as keys of their own."""
+        """Return one JSON object with the time, level, logger and message, and one key per field."""
         message, fields = _parts(record)
         line: dict[str, object] = {
             "time": dt.datetime.fromtimestamp(record.created, dt.UTC).isoformat(timespec="milliseconds"),
@@ -50,7 +50,7 @@ class JsonFormatter(logging.Formatter):
             line["exception"] = traceback
         if command := own_detail(record, "command"):
             line["command"] = command
-        # JSON leaves some terminal codes as they are, and a log viewer decodes the others.
+        # JSON does not escape some terminal codes, and a log viewer decodes the others.
         shown = {key: _shown(value) if isinstance(value, str) else value for key, value in (fields | line).items()}
         return msgspec.json.encode(shown, enc_hook=_shown).decode()
 
@@ -61,7 +61,7 @@ def _shown(value: object) -> str:
 
 
 def _parts(record: logging.LogRecord) -> tuple[str, dict[str, object]]:
-    """Return the sentence and the fields; what others log is a sentence as a whole."""
+    """Return the message and its fields. Records that dibs did not log have no fields."""
     if not is_own(record) or not isinstance(record.args, tuple) or not record.args:
         try:
             return record.getMessage(), {}

@@ -19,7 +19,7 @@ from dibs.outcome import clip_error
 def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
     """Import the module that `place` names and return its app.
 
-    The working directory comes first on the module path, as in a program that is started there.
+    The working directory is put first on the module path, as for a program that is started there.
 
     Args:
         place: `module:app`; the second part defaults to `app`. The module may be written as a file,
@@ -89,7 +89,7 @@ def _import(name: str, place: str) -> ModuleType:
 
 
 def _describe(error: BaseException) -> str:
-    """Return the error with its traceback, from the module's own frame on."""
+    """Return the error with its traceback, starting at the module's own frame."""
     trace = error.__traceback__
     while (
         trace

@@ -1,7 +1,7 @@
-"""An executor's start: a child process that imports the app and runs jobs in its slots.
+"""The entry point of an executor: a child process that imports the app and runs jobs in its slots.
 
-It talks to its supervisor alone, never to the queue that feeds it, and dies with it. Started as
-`python -m dibs.worker.main SOCKET PERMITS`, both descriptors.
+It communicates only with its supervisor, never with the queue that its jobs come from, and dies with the supervisor.
+Started as `python -m dibs.worker.main SOCKET PERMITS`, where both arguments are descriptors.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from dibs.worker.frames import StartFailed
 
 
 def main(descriptor: int, permits: int) -> None:
-    """Import the app, say so, and run jobs until told to stop."""
+    """Import the app, report that to the supervisor, and run jobs until the supervisor sends `Stop`."""
     die_with_parent()  # so that no job runs on here after another worker has taken it over
     flush_each_line()
-    # Service managers send SIGTERM to all processes of a worker. How it ends is the supervisor's to say; a handler,
-    # unlike SIG_IGN, is not inherited by programs that a task starts, and here not by its forked children either.
+    # Service managers send SIGTERM to all processes of a worker, but the supervisor controls the shutdown. Unlike
+    # SIG_IGN, a handler is not inherited by programs that a task starts. Forked children reset it below.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
     at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     line = SupervisorLine(descriptor, permits)
     executor = _load(line)
     if executor.needs_loop:
-        from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB where nothing is async
+        from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
         serve_on_loop(executor)
     else:
@@ -58,7 +58,7 @@ def _load(line: SupervisorLine) -> Executor:
         return Executor(line, app, setup, isolation, leftovers)
     except DibsError as error:
         line.send(StartFailed(str(error)))
-    except BaseException:  # noqa: BLE001 -- whatever the app's module raises, the supervisor must hear of it
+    except BaseException:  # noqa: BLE001 -- any error of the app's module must reach the supervisor
         line.send(StartFailed(clip_error(mask(traceback.format_exc()))))
     sys.exit(1)
 

@@ -1,4 +1,4 @@
-"""How a worker is to run."""
+"""The options of a worker."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from dibs.system.processes import reports_memory
 GRACE = 25.0
 
 
-#: Seconds that a run gets to end after it was asked to, as its time limit was reached.
+#: Seconds that a run has to end after it was interrupted at its time limit.
 INTERRUPT_TIMEOUT = 5.0
 #: Larger numbers are typing errors that would exhaust the machine.
 _MOST_SLOTS, _MOST_EXECUTORS = 1_000_000, 10_000
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """What `dibs worker` was told.
+    """The options of `dibs worker`.
 
     Raises:
         BadOption: a value is out of bounds.
@@ -32,24 +32,24 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     app: str
     #: Overrides the app's own URL.
     url: str | None = None
-    #: Only these queues; empty: all that the app names.
+    #: The queues to consume. If empty, all queues that the app names.
     queues: tuple[str, ...] = ()
-    #: Jobs that an executor runs at a time.
+    #: The number of jobs that an executor runs concurrently.
     slots: int = 1
-    #: Executors; None: one per CPU that this process may use.
+    #: The number of executors. If None, one per CPU that this process may use.
     processes: int | None = None
-    #: End when nothing is ready.
+    #: Exit when no job is ready.
     is_burst: bool = False
-    #: Seconds that running jobs get to finish when the worker is told to stop.
+    #: Seconds that running jobs have to finish during a shutdown.
     grace: float = GRACE
 
-    #: An executor that has more memory in use (RSS) is replaced, in units of a million bytes; None: however much.
+    #: An executor whose RSS exceeds this many MB (millions of bytes) is replaced. None means no limit.
     max_memory: int | None = None
-    #: An executor that has done so many jobs is replaced; None: however many.
+    #: An executor is replaced after this many jobs. None means no limit.
     max_jobs: int | None = None
-    #: Where it is to be asked how it is, as `[HOST:]PORT`; None: nowhere.
+    #: The `[HOST:]PORT` on which to serve metrics and health checks. None disables them.
     metrics: str | None = None
-    #: Log the jobs that are done, too.
+    #: Also log the jobs that succeed.
     is_verbose: bool = False
     #: Write the log as JSON.
     logs_json: bool = False
@@ -81,5 +81,5 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def executors(self) -> int:
-        """How many executors there are to be."""
+        """The number of executors to start."""
         return self.processes or usable_cpus()

@@ -72,7 +72,7 @@ class _File(io.FileIO):
 
 
 class _Pipe:
-    """This process's side of one pipe, to which both standard streams may lead."""
+    """This process's side of one pipe, which both standard streams may share."""
 
     def __init__(self) -> None:
         self._reset()
@@ -100,7 +100,7 @@ class _Pipe:
             self._dropped_lines = self._dropped_lines + data.count(b"\n") if self._is_stalled else 0
 
     def _lock(self, descriptor: int, byte: int) -> bool:
-        """Lock one byte, and tell whether that succeeded in time."""
+        """Lock one byte, and return whether that succeeded in time."""
         pause, seen, since = _FIRST_PAUSE, None, 0.0
         while True:
             try:
@@ -126,7 +126,7 @@ class _Pipe:
 
     @staticmethod
     def _send(descriptor: int, data: bytes) -> bool:
-        """Write in pieces that do not block, and tell whether all were written."""
+        """Write in pieces that do not block, and return whether all were written."""
         mark = pipes.get_mark(descriptor)
         needs_break = mark in _IN_LINE or (mark == _OPEN_LINE and data.startswith(b"{"))
         rest = memoryview(b"\n" + data if needs_break else data)

@@ -1,4 +1,4 @@
-"""Functions called at a given time, on one thread of their own. It begins with the first alarm."""
+"""Calls functions at given times, on one dedicated thread. The thread starts with the first alarm."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from queue import Empty, SimpleQueue
 
 from dibs.worker.executor.greenlets import has_green_threads
 
-#: Alarms that are not looked through.
+#: Below this number of alarms, cancelled ones are not removed.
 _FEW = 100
 
 
 class Alarm:
-    """One call that is due."""
+    """One scheduled call."""
 
     __slots__ = ("ring",)
 
@@ -26,28 +26,28 @@ class Alarm:
         self.ring: Callable[[], None] | None = ring
 
     def cancel(self) -> None:
-        """Don't call it. One that is being called goes on."""
+        """Cancel the call. A call that has already started continues."""
         self.ring = None
 
 
 class Alarms:
-    """What is due, in order. Shared by threads."""
+    """The scheduled alarms, ordered by time. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = allocate_lock()
         self._changed: SimpleQueue[None] = SimpleQueue()
         self._due: list[tuple[float, int, Alarm]] = []
-        #: How many there may be until those that were cancelled are thrown out.
+        #: The number of alarms at which the cancelled ones are removed.
         self._most = _FEW
         self._numbers = itertools.count()
         self._has_thread = False
 
     def set(self, delay: float, ring: Callable[[], None]) -> Alarm:
-        """Have `ring` called in so many seconds. It must be quick: others wait behind it."""
+        """Call `ring` after `delay` seconds. It must return quickly, because it delays the other alarms."""
         alarm = Alarm(ring)
         with self._lock:
             if not self._has_thread:
-                self._start_thread()  # where none is to be had nothing is set, and the next alarm tries again
+                self._start_thread()  # if this fails, the alarm is not set, and the next one tries again
             if len(self._due) >= self._most:
                 self._due = [each for each in self._due if each[2].ring is not None]
                 heapq.heapify(self._due)
@@ -60,7 +60,7 @@ class Alarms:
 
     def _start_thread(self) -> None:
         if has_green_threads():
-            start_new_thread(self._serve, ())  # a greenlet could not interrupt a job that computes
+            start_new_thread(self._serve, ())  # a greenlet could not interrupt a CPU-bound job
         else:
             threading.Thread(target=self._serve, name="dibs-alarms", daemon=True).start()
         self._has_thread = True
@@ -77,5 +77,5 @@ class Alarms:
                 ring()
 
     def _timeout(self) -> float | None:
-        """Return the seconds until the first alarm is due; None: there is none."""
+        """Return the seconds until the next alarm, or None if there is none."""
         return max(0.0, self._due[0][0] - time.monotonic()) if self._due else None

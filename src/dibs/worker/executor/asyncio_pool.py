@@ -1,4 +1,4 @@
-"""An executor's slots on an event loop: coroutine functions as tasks of it, plain functions on threads."""
+"""An executor's slots on an event loop. Coroutine functions run as asyncio tasks, plain functions on threads."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ _ALL_CANCELLED = "A job cancelled asyncio tasks that it did not start, so the ex
 
 
 def serve_on_loop(executor: Executor) -> None:
-    """Run jobs until the supervisor says stop."""
-    # The loop alone reads; a function on a thread must not take its frames.
+    """Run jobs until the supervisor sends `Stop`."""
+    # Only the loop reads the socket. A function on a thread must not consume the loop's frames.
     with executor.line.reading, asyncio.Runner() as runner:
         loop = runner.get_loop()
         forks = _ForkGuard(loop)
@@ -60,7 +60,7 @@ class _ForkGuard:
         at_fork(before=self._note_task, after_in_child=self._stop_loop)
 
     def exit_if_child(self, error: BaseException | None) -> None:
-        """End a forked child as the task that forked it has ended."""
+        """In a forked child, exit with the result of the task that forked it."""
         if FORKS.depth == self._depth:
             return
         if self._task is not None and self._task.done() and not self._task.cancelled():
@@ -112,7 +112,10 @@ class _Loop:
         self._take()
 
     def _take(self) -> None:
-        """Start what may be started; while all slots are taken, permits are left to the supervisor."""
+        """Start jobs while permits and slots are free.
+
+        If all slots are busy, the supervisor can recall the permits.
+        """
         while len(self._running) < self._executor.slots:
             start = self._line.take()
             if start is None:
@@ -138,7 +141,7 @@ class _Loop:
                 for flush in begun.hooks.flushes():  # before the outcome: the next job may kill this executor
                     await self._on_thread(flush)
         else:
-            context = copy_context()  # has what the start hooks set, which a thread knows nothing of
+            context = copy_context()  # a thread does not inherit the variables that the start hooks set
             outcome = await self._on_thread(
                 lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
             )
@@ -162,11 +165,11 @@ class _Loop:
             while True:
                 call, outcome = self._native_calls.get()
                 self._loop.call_soon_threadsafe(outcome.set_result, call())
-        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
+        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job forever
             end_with(error)
 
     async def _await(self, number: int, call: Call) -> Outcome:
-        """Run a coroutine function, which is cancelled when its time is over."""
+        """Run a coroutine function, and cancel it at its time limit."""
         timeout = call.policy.timeout
         if timeout is not None:
             self._executor.announce(number, call, timeout)
@@ -175,7 +178,7 @@ class _Loop:
         self._executor.isolation.running[watch] = call.message.task or "none"
         try:
             if number in self._line.cancelled:
-                return Cancelled()  # asked for before it began
+                return Cancelled()  # cancelled before it started
             outcome = await call.arun(watch)
             await watch.absorb()
             if watch.is_overdue or watch.is_cancelled:
@@ -196,7 +199,7 @@ class _Loop:
 
 
 class _CoroutineWatch(ExecutorWatch):
-    """Surrounds the run of a coroutine function: cancels it when its time is over or its job is cancelled."""
+    """Wraps the run of a coroutine function, and cancels it at its time limit or when its job is cancelled."""
 
     def __init__(self, executor: Executor, number: int, call: Call) -> None:
         super().__init__(executor.line, executor.teller, number, call.message)
@@ -207,27 +210,31 @@ class _CoroutineWatch(ExecutorWatch):
         self.is_overdue = False
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
-        """Return that its time is over, if it is; else it cancelled itself, as nobody else cancels a run."""
+        """Return `JobTimeout` if the time limit has passed. Otherwise the run cancelled itself, so return `error`."""
         if not self.is_overdue:
             return error
         overtime = JobTimeout(overtime_text(self._timeout or 0.0))
-        overtime.__cause__ = error  # shows where it was
+        overtime.__cause__ = error  # shows where the run was interrupted
         return overtime
 
     def cancel(self) -> None:
-        """Cancel the run because its job is cancelled; once."""
+        """Cancel the run because its job is cancelled. Later calls do nothing."""
         if not self.is_cancelled and self._task is not None:
             self.is_cancelled = True
             self._task.cancel()
 
     async def absorb(self) -> None:
-        """Take what a coroutine that cancels itself last thing leaves behind: it would end who tells of the run."""
+        """Consume a pending cancellation.
+
+        A coroutine that cancels itself just before it returns leaves one, which would cancel the code that reports
+        the outcome.
+        """
         if self._task is not None and self._task.cancelling():
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(0)
 
     def end(self) -> None:
-        """Count no more."""
+        """Stop the timer."""
         if self._timer is not None:
             self._timer.cancel()
 

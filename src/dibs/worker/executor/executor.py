@@ -1,4 +1,4 @@
-"""An executor's inside: an imported app, its hooks, and a line to the supervisor."""
+"""The core of an executor: the imported app, its hooks, and the connection to the supervisor."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _GREEN_THREADS = (
 
 
 class Executor:
-    """What the ways to serve (`serving.py`, `looping.py`) have in common."""
+    """The state and the steps that `thread_pool.py` and `asyncio_pool.py` share."""
 
     def __init__(
         self, line: SupervisorLine, app: Dibs, setup: Setup, isolation: Isolation, leftovers: Leftovers
@@ -54,7 +54,7 @@ class Executor:
 
     @property
     def needs_loop(self) -> bool:
-        """Whether something here is async."""
+        """Whether any start or stop hook, task or consumer is async."""
         app = self._app
         return (
             self.lifespan.needs_loop
@@ -63,11 +63,11 @@ class Executor:
         )
 
     async def start(self) -> None:
-        """Run the start hooks and tell the supervisor that jobs may come, or that none may."""
+        """Run the start hooks, and send `Ready` or `StartFailed` to the supervisor."""
         app = self._app
         try:
             await self.lifespan.start()
-        except BaseException:  # noqa: BLE001 -- whatever a hook raises, the supervisor must hear of it
+        except BaseException:  # noqa: BLE001 -- any error of a hook must reach the supervisor
             self.line.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
             sys.exit(1)
         if has_green_threads():
@@ -76,7 +76,7 @@ class Executor:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         self.leftovers.trace_imported()
-        listen(as_json=self._logs_json)  # behind the hooks, which may be what configures logging
+        listen(as_json=self._logs_json)  # after the hooks, which may configure logging
         name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001
             self.line.warn(warning)
@@ -96,12 +96,12 @@ class Executor:
         )
 
     async def stop(self) -> None:
-        """Run the stop hooks and let go of the broker that tasks used."""
+        """Run the stop hooks, and close the broker that the tasks used."""
         await self.lifespan.stop()
         self._app.close()
 
     def run(self, start: Start, interrupter: Interrupter) -> Outcome:
-        """Run a job whose function is plain, in a context of its own: what it sets there is not the next one's."""
+        """Run a job's plain function in a copied context, so that its variables do not leak into the next job."""
         begun = self.runner.begin(start.message)
         if not isinstance(begun, Call):
             return begun
@@ -128,7 +128,10 @@ class Executor:
         return outcome
 
     def announce(self, number: int, call: Call, timeout: float) -> None:
-        """Tell the supervisor that a limited run begins: this process may be unable to say so when it is over."""
+        """Notify the supervisor that a run with a time limit begins.
+
+        At the limit, this process may be unresponsive.
+        """
         match call.judge_overtime():
             case RetryIn(delay=delay):
                 self.line.send(TimerStarted(number, timeout, delay, "failed"))
@@ -139,7 +142,7 @@ class Executor:
 
 
 def end_with(error: BaseException | None) -> NoReturn:
-    """End this process here and now: a run can't be told of, and its supervisor would wait for it for ever."""
+    """Exit this process at once. A run's outcome cannot be reported, so the supervisor would wait for it forever."""
     try:
         traceback.print_exception(error)
         sys.stderr.flush()

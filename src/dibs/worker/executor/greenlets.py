@@ -1,4 +1,4 @@
-"""What an executor must know when the app has patched the standard library for gevent. Never imports gevent."""
+"""Support for apps that patch the standard library with gevent. This module never imports gevent."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def find_gevent() -> Any:
 
 
 def has_green_threads() -> bool:
-    """Tell whether `threading.Thread` starts a greenlet, which runs only while the others wait."""
+    """Return whether `threading.Thread` starts a greenlet, which runs only while the others wait."""
     return not isinstance(threading.get_ident, BuiltinFunctionType)
 
 

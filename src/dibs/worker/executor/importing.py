@@ -1,4 +1,4 @@
-"""An executor's import of the app, after which the location of the database is fixed."""
+"""Imports the app in an executor, and pins the location of its database."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def absolute_url(app: Dibs) -> str:
 
 
 def _importing_line() -> str:
-    """Return file and line of the top-level statement that is running."""
+    """Return the file and line of the top-level statement that is running."""
     for frame, number in traceback.walk_stack(sys._current_frames()[_MAIN_THREAD]):  # noqa: SLF001
         if frame.f_code.co_name == "<module>":
             return f"{frame.f_code.co_filename}:{number}"

@@ -1,4 +1,4 @@
-"""How an interrupt gets into a function that runs on the main thread, and into one on any thread."""
+"""Raises an exception in a running function: with a signal on the main thread, or asynchronously on any thread."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from dibs.worker.executor.watch import FunctionWatch
 
 
 class MainThreadInterrupter:
-    """Interrupts the main thread by a signal, so that system calls that wait are interrupted too."""
+    """Interrupts the main thread with a signal, which also interrupts blocking system calls."""
 
     wears_out = False
 
@@ -31,17 +31,18 @@ class MainThreadInterrupter:
         signal.signal(WAKING, self._on_signal)
 
     def interrupt(self, watch: FunctionWatch) -> None:
-        """Raise in that run what it wants, if it is open."""
-        del watch  # the handler looks at all of them
+        """Raise the run's pending exception in it, if the run is open."""
+        del watch  # the handler checks all runs
         wake_thread(self._main)
 
     def settle(self, watch: FunctionWatch) -> None:
-        """Return: what was raised was raised on this very thread."""
+        """Do nothing: the exception is raised on the calling thread, so none can be in flight."""
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
-        """Read what the supervisor says, as nobody else does while a function runs; then raise what is wanted.
+        """Read the supervisor's frames, which nothing else does while a function runs. Then raise pending exceptions.
 
-        Not while it reads: part of a frame would be lost. So the run is closed meanwhile, to signals within this one.
+        An exception during the read would lose part of a frame. The runs are therefore closed to nested signals until
+        the read ends.
         """
         del number, frame
         opened = [watch for watch in list(self.watches.values()) if watch.take()]
@@ -71,9 +72,9 @@ def _interrupt_waiting_greenlets(gevent: Any, watches: list[FunctionWatch]) -> l
 
 
 class ThreadInterrupter:
-    """Interrupts any thread, between two steps of Python code: a system call that waits is not interrupted."""
+    """Interrupts any thread between two bytecode instructions. A blocking system call is not interrupted."""
 
-    #: What the thread was doing may have left something half done that others in the process rely on.
+    #: An interrupted thread may leave shared state of the process inconsistent.
     wears_out = True
 
     def __init__(self, alarms: Alarms) -> None:
@@ -81,18 +82,18 @@ class ThreadInterrupter:
         self.watches: dict[int, FunctionWatch] = {}
 
     def listen(self, line: SupervisorLine) -> None:
-        """Heed what the supervisor says while all threads run functions and none of them reads: it sends a signal."""
+        """Read frames on the supervisor's signal, because no thread reads them while all threads run functions."""
         line.on_cancel = lambda: cancel(self.watches, line.cancelled)
         signal.signal(WAKING, lambda number, frame: line.look())  # noqa: ARG005
 
     def interrupt(self, watch: FunctionWatch) -> None:
-        """Raise in that run what it wants, if it is open."""
+        """Raise the run's pending exception in it, if the run is open."""
         if (kind := watch.take_wanted()) is not None:
             _raise_in(watch.thread, kind)
             watch.is_raised = True
 
     def settle(self, watch: FunctionWatch) -> None:
-        """Wait until the interrupt is sent, which it is about to be, and take it back if it was not raised yet."""
+        """Wait until the imminent interrupt is sent, and withdraw it if it has not been raised yet."""
         while not watch.is_raised:
             time.sleep(0.0001)
         # Replace it: after one is cleared, Python 3.11 hangs in every call that a debugger or profiler traces.
@@ -109,7 +110,7 @@ class _TakenBack(BaseException):
 
 
 def cancel(watches: dict[int, FunctionWatch], numbers: frozenset[int]) -> None:
-    """Have `JobCancelled` raised in those of the runs that have these numbers."""
+    """Raise `JobCancelled` in the runs with these numbers."""
     for number in numbers:
         if (watch := watches.get(number)) is not None:
             watch.interrupt(JobCancelled)

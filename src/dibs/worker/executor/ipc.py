@@ -1,12 +1,12 @@
-"""An executor's end of the line to its supervisor: frames over a socket, and permits over a pipe.
+"""An executor's connection to its supervisor: frames over a socket, and permits over a pipe.
 
-Frames may run ahead, the right to start may not: what lies in a buffer here can't be called back while a task
-holds the interpreter. So each start takes a permit from a pipe whose other reader is the supervisor. It takes back
-what was not started by emptying the pipe. A permit is one byte, the epoch of its frame; a recall begins a new one,
-so a frame whose permit was taken back never starts with a later frame's.
+Jobs may be sent ahead, but a job in this process's buffer cannot be recalled while a task holds the interpreter. Each
+start therefore takes a permit from a pipe that the supervisor can also read. The supervisor recalls the unstarted
+jobs by draining the pipe. A permit is one byte: the epoch of its frame. A recall begins a new epoch, so a recalled
+frame never starts with the permit of a later frame.
 
-A permit is there before its frame, so that one who waits for frames alone wakes up once and can begin: woken by the
-first of the two, it would stand behind the supervisor, on the same processor, until that has nothing more to do.
+A permit is written before its frame, so a thread that waits only for frames wakes once and can start. If the first of
+the two woke it, it would wait on the same processor until the supervisor became idle.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from dibs.worker.frames import (
     pack,
 )
 
-#: Bytes asked of the socket at a time.
+#: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
 #: The most descriptors that come with one read.
 _DESCRIPTORS = 16
@@ -56,27 +56,27 @@ class SupervisorLine:
         self._socket.set_inheritable(False)
         #: The supervisor's name.
         self.worker = f"{socket.gethostname()}:{parent_pid()}"
-        #: Held by whoever waits for frames.
+        #: Held by the thread that waits for frames.
         self.reading = threading.Lock()
         self._sending = threading.Lock()
         self._inbox = FrameReader()
         self._starts: deque[Start] = deque()
-        #: Reads permits, one at a time.
+        #: The pipe from which permits are read, one at a time.
         self.permits = permits
         os.set_inheritable(permits, False)
         self._permit = b""
         self._kept: list[int] = []
-        #: A job has come.
+        #: Whether any job has arrived.
         self._has_jobs = False
-        #: Numbers of the runs whose jobs the broker has taken back.
+        #: The numbers of the runs whose jobs the broker has taken back.
         self.lost: frozenset[int] = frozenset()
-        #: Numbers of the runs that are to be ended.
+        #: The numbers of the runs that must be cancelled.
         self.cancelled: frozenset[int] = frozenset()
-        #: Called by whoever has read that there are such.
+        #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
         self._frames = poll_for(descriptor)
         self._frames_and_permits = poll_for(descriptor, permits)
-        #: The supervisor has said that no job will follow.
+        #: Whether the supervisor has sent `Stop`.
         self.is_stopped = False
         self._memory_limit: MemoryLimit | None = None
         #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
@@ -85,7 +85,7 @@ class SupervisorLine:
         at_fork(after_in_child=self._close)
 
     def fileno(self) -> int:
-        """The socket's descriptor, readable when frames have come."""
+        """Return the socket's descriptor, which is readable when frames have arrived."""
         return self._socket.fileno()
 
     def set_up(self) -> Setup:
@@ -98,11 +98,12 @@ class SupervisorLine:
         return setup
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait for news, a frame or a permit to `take` a job with; tell whether any came within so many seconds."""
+        """Wait for a frame, or for a permit for `take`. Return whether one arrived within `timeout` seconds."""
         with self.reading:
             if self.is_stopped or (self._permit and self._starts):
-                return True  # somebody has read it since the caller looked
-            # A frame that somebody else has read may have its permit by now; most such were taken back.
+                return True  # another thread has read it since the caller checked
+            # A frame that another thread has read may have its permit by now, although most such frames were
+            # recalled.
             news = self._frames_and_permits if self._starts and not self._is_over_memory else self._frames
             ready = news.poll(None if timeout is None else timeout * 1000)
             for descriptor, _ in ready:
@@ -111,7 +112,7 @@ class SupervisorLine:
         return bool(ready)
 
     def look(self) -> None:
-        """Read what has come, unless another thread waits for it, or this is a forked child's copy."""
+        """Read any waiting frames, unless another thread is waiting for them or this is a forked child."""
         if self._socket.fileno() >= 0 and self.reading.acquire(blocking=False):
             try:
                 if self._frames.poll(0):
@@ -120,7 +121,7 @@ class SupervisorLine:
                 self.reading.release()
 
     def read(self) -> None:
-        """Keep the frames that have come."""
+        """Read and store the frames that have arrived."""
         for frame in self._receive():
             match frame:
                 case Start():
@@ -139,7 +140,7 @@ class SupervisorLine:
                     raise TypeError(f"The supervisor sent a {type(frame).__name__}.")
 
     def take(self) -> Start | None:
-        """Return the next job that may be started, now; None: there is none yet."""
+        """Return the next job that may start now, or None if there is none yet."""
         if not self._permit:
             if self._memory_limit is not None and self._exceeds(self._memory_limit):
                 return None
@@ -156,7 +157,7 @@ class SupervisorLine:
             if start.epoch == epoch:
                 self._permit = b""
                 return start
-        return None  # its frame is still on its way
+        return None  # the permit's frame has not arrived yet
 
     def finish(self, number: int, outcome: Outcome) -> None:
         """Report the outcome of a run."""
@@ -166,7 +167,7 @@ class SupervisorLine:
         self.send(Finished(number, outcome))
 
     def _exceeds(self, limit: MemoryLimit) -> bool:
-        """Tell whether this executor has exceeded its memory limit, and report that once."""
+        """Return whether this executor has exceeded its memory limit, and report that once."""
         if self._has_finished and not self._is_over_memory and (used := limit.exceeded_with()) is not None:
             self._is_over_memory = True
             self.send(OverMemory(used))
@@ -181,14 +182,14 @@ class SupervisorLine:
             os._exit(0)
 
     def warn(self, text: str, *values: str) -> None:
-        """Send a warning to the worker's log, unless this is a forked child's copy."""
+        """Send a warning to the worker's log, unless this is a forked child."""
         if self._socket.fileno() >= 0:
             self.send(Warned(text, tuple(map(one_line, values))))
 
     def _receive(self) -> list[Frame]:
         descriptors: list[int] = []
         try:
-            if self._has_jobs:  # all descriptors come before the first one, and a plain read is cheaper
+            if self._has_jobs:  # all descriptors arrive before the first job, and a plain read is cheaper
                 data = self._socket.recv(_READ_BYTES)
             else:
                 data, descriptors = receive_descriptors(self._socket, _READ_BYTES, _DESCRIPTORS)
@@ -200,8 +201,8 @@ class SupervisorLine:
         return self._inbox.feed(data)
 
     def _close(self) -> None:
-        """In a forked child: let go of all that would make the supervisor believe that we live."""
-        if self._socket.fileno() < 0:  # this is a child's child, where others may have these numbers
+        """In a forked child, close the descriptors that would make the executor look alive to the supervisor."""
+        if self._socket.fileno() < 0:  # this is a grandchild, in which these descriptor numbers may have been reused
             return
         self._socket.close()
         os.close(self.permits)
@@ -210,4 +211,4 @@ class SupervisorLine:
 
 
 def _leave() -> None:
-    """Do nothing: no run is begun yet, and those that begin later ask by themselves."""
+    """Do nothing: no run has started yet, and later runs check for cancellation when they start."""

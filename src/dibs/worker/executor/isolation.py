@@ -66,7 +66,7 @@ class Isolation:
         self._trace(socket, ("setdefaulttimeout",), self._check_limits, lambda _: "limits")
 
     def save(self) -> None:
-        """Take the present state as the one in which every job starts."""
+        """Save the current state as the one in which every job starts."""
         self._directory = SavedDirectory()
         self._umask = os.umask(0o077)
         os.umask(self._umask)
@@ -135,7 +135,7 @@ class Isolation:
         restore: Callable[[Any], Findings],
         describe: Callable[[Any], Hashable],
     ) -> None:
-        """Plan `restore` whenever a job calls one of these functions. `describe` gets the call's first argument."""
+        """Schedule `restore` when a job calls one of these functions. `describe` gets the call's first argument."""
 
         def note(argument: Any) -> None:
             if not self.running or FORKS.depth != self._depth:
@@ -218,7 +218,7 @@ class Isolation:
 
 
 class Traced:
-    """Stands in for a built-in function. Like that, it can be pickled and does not bind as a method."""
+    """Wraps a built-in function. Like the original, it can be pickled and does not bind as a method."""
 
     def __init__(self, module: ModuleType, name: str) -> None:
         self._function = getattr(module, name)
@@ -237,7 +237,7 @@ class Traced:
 
 
 class _Announced(Traced):
-    """A function that announces its calls."""
+    """A wrapper that reports each call to `note`."""
 
     def __init__(self, module: ModuleType, name: str, note: Callable[[Any], None]) -> None:
         super().__init__(module, name)

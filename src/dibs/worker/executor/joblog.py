@@ -1,7 +1,7 @@
-"""A job's own log: what is logged while it runs, by its thread or its coroutine, is kept along with it.
+"""A job's own log: the lines that its thread or coroutine logs during a run are stored with the job.
 
 The lines of a logger that does not propagate are not kept, because an app may isolate it to protect secrets. The
-job's log names that logger instead. Nothing is logged here, least of all arguments.
+job's log names that logger instead. This module logs nothing itself, and in particular no arguments.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT, TextFormatter, indented
 from dibs.worker.jsonlog import JsonFormatter
 
-#: Longest line that is kept, in characters.
+#: The maximum length of a stored line, in characters.
 _LINE_CHARACTERS = 500
 _NOT_KEPT = "logger %r has propagate=False; only lines that reach the root logger are kept here"
 
 
 def listen(*, as_json: bool = False) -> None:
-    """Keep from now on what jobs log. Where the app has not configured logging at all, it goes to stderr too."""
+    """Start capturing the jobs' log records. If the app has not configured logging, also write them to stderr."""
     root = logging.getLogger()
     if not root.handlers:
-        # Python prints warnings that no handler wants; with the one that is added below there is always one.
+        # Python prints warnings itself only if there is no handler, and `JobLog` below is always a handler.
         handler = _Unheard() if _is_configured(root) else _on_stderr(root)
         if as_json:
             handler.setFormatter(JsonFormatter())
@@ -77,35 +77,35 @@ def _on_stderr(root: logging.Logger) -> logging.Handler:
 
 
 class JobLog(logging.Handler):
-    """Hands records to the run that they are of. Takes no lock: an interrupted job can't leave one behind."""
+    """Passes each record to the run that logged it. It takes no lock, so an interrupted job cannot leave one held."""
 
     def __init__(self) -> None:
         super().__init__()
         self.setFormatter(logging.Formatter(FORMAT))
 
     def createLock(self) -> None:  # noqa: N802 -- the name is logging's
-        """Make none."""
+        """Create no lock."""
         self.lock = None
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """Keep a record, should it be of a job."""
+        """Store a record if a job logged it."""
         self.emit(record)
         return True
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep a record, should it be of a job."""
+        """Store a record if a job logged it."""
         watch = watch_here()
         if watch is None or not watch.keeps_log:
             return
         try:
             text = self.format(record)
-        except Exception as error:  # noqa: BLE001 -- the values' own conversions run here, and may raise anything
+        except Exception as error:  # noqa: BLE001 -- formatting calls the values' own methods, which may raise anything
             text = f"{record.levelname} a line that can't be formatted: {type(error).__name__}"
         watch.log([_shown(line) for line in text.splitlines()[-LOG_LINES:]])
 
 
 class SavedLogging:
-    """The logging configuration as it is when this object is created, to undo what would silence later jobs."""
+    """A snapshot of the logging configuration, used to undo changes that would silence later jobs."""
 
     def __init__(self) -> None:
         self._root = logging.getLogger()
@@ -116,14 +116,14 @@ class SavedLogging:
         self._disabled = {logger for logger in _loggers(self._root) if logger.disabled}
 
     def reattach(self) -> None:
-        """Put back the handler that keeps the jobs' logs, and all others if none is left."""
+        """Restore the handler that captures the jobs' logs, and all other handlers if none is left."""
         is_empty = not self._root.handlers
         for handler in self._handlers:
             if is_empty or isinstance(handler, JobLog):
                 self._root.addHandler(handler)
 
     def restore(self) -> bool:
-        """Enable the levels and loggers that were disabled, and tell whether there were any."""
+        """Enable the levels and loggers that were disabled, and return whether there were any."""
         root = self._root
         has_levels = root.level > self._level or root.manager.disable != self._disabled_level
         disabled = [logger for logger in _loggers(root) if logger.disabled and logger not in self._disabled]
@@ -136,7 +136,7 @@ class SavedLogging:
         return has_levels or has_loggers
 
     def adopt(self) -> bool:
-        """Accept new handlers and a lower level, and tell whether there are any."""
+        """Accept new handlers and a lower level, and return whether there are any."""
         before = self._handlers, self._level
         self._handlers, self._level = self._root.handlers.copy(), self._root.level
         return (self._handlers, self._level) != before
@@ -147,7 +147,7 @@ def _loggers(root: logging.Logger) -> list[logging.Logger]:
 
 
 class _Unheard(logging.StreamHandler[TextIO]):
-    """Prints what no other handler gets, as Python itself does where a logger finds none."""
+    """Prints the records that no other handler receives, as Python does when a logger has no handler."""
 
     def format(self, record: logging.LogRecord) -> str:
         return indented(super().format(record))

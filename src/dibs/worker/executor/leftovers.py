@@ -3,8 +3,8 @@
 Such a run is not reported as finished before they have ended, so its job keeps its slot and its keys. Nothing is
 killed here, because other jobs may share a pool or a helper process. The watchdog kills the whole executor.
 
-Starts are noted in wrappers of the standard library, so a job that starts nothing costs nothing. Daemon threads and
-asyncio tasks are not followed: libraries start them on first use, for all later jobs.
+Wrappers of the standard library record each start, so a job that starts nothing costs nothing. Daemon threads and
+asyncio tasks are not tracked: libraries start them on first use, for all later jobs.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _LEFT = "a timed-out or cancelled job left work running, and keeps its slot and keys until that ends task=%s work=%s"
 #: Seconds between two checks whether a run's leftovers have ended.
 _INTERVAL = 0.1
-#: The number of noted processes up to which ended ones are not removed.
+#: Ended processes are not removed until more than this many are recorded.
 _FEW = 256
 #: Set while a pool accepts a call. A thread or process that starts then belongs to the pool, not to the run.
 _IS_SUBMITTING = ContextVar("dibs-submitting", default=False)
@@ -59,7 +59,7 @@ class Leftovers:
         #: The executor's child processes by pid, each with the run that started it, if one did.
         self._owners: dict[int, _Started | None] = {}
         self._most_owners = _FEW
-        #: The classes to follow once the app has imported them, by module and name.
+        #: The classes to track once the app has imported them, by module and name.
         self._untraced = {
             ("concurrent.futures.thread", "ThreadPoolExecutor"): self._trace_pool,
             ("concurrent.futures.process", "ProcessPoolExecutor"): self._trace_pool,
@@ -71,7 +71,7 @@ class Leftovers:
         rebind_spawners()
 
     def trace_imported(self) -> None:
-        """Follow the pools and `multiprocessing` if they are imported.
+        """Track the pools and `multiprocessing` if they are imported.
 
         After an import inside a task, the first call counts through the thread or process that it starts.
         """
@@ -111,7 +111,7 @@ class Leftovers:
         return None
 
     def _may_own(self, started: _Started, pid: int, group: dict[int, GroupProcess]) -> bool:
-        """Tell whether a process may be this run's. An orphan may be any run's."""
+        """Return whether a process may belong to this run. An orphan may belong to any run."""
         while pid in group and pid not in self._owners:
             pid = group[pid].parent
         return self._owners.get(pid, started) is started
@@ -167,7 +167,7 @@ class Leftovers:
         pool.submit = submit
 
     def _trace_process(self, kind: Any) -> None:
-        """Follow `multiprocessing`, whose fork server starts processes without a call in the executor."""
+        """Track `multiprocessing`, whose fork server starts processes without a call in the executor."""
         original = kind.start
 
         def start_and_get_pid(process: Any) -> Any:
@@ -193,7 +193,7 @@ class _Spawning(Traced):
 
 
 def _is_in_anyio_thread(watch: object) -> bool:
-    """Tell whether a thread of AnyIO works for this run. Only the thread's stack shows whose call it runs."""
+    """Return whether a thread of AnyIO works for this run. Only the thread's stack shows whose call it runs."""
     if "anyio" not in sys.modules:
         return False
     frame: FrameType | None

@@ -1,7 +1,7 @@
-"""What runs say of themselves while they last, on its way from an executor to its supervisor.
+"""Sends the progress and logs of running jobs from an executor to its supervisor.
 
-However often a run speaks, what is told of it is its last word, four times a second at the most and for all runs at
-once. The log goes along once a second. A run that says nothing costs nothing.
+Only a run's latest progress is sent, at most four times a second, in one batch for all runs. Its log is sent at most
+once a second. A run that reports nothing costs nothing.
 """
 
 from __future__ import annotations
@@ -19,44 +19,44 @@ from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import ProgressFrame
 
-#: Seconds between two times at which runs are told of.
+#: The minimum seconds between two batches.
 _INTERVAL = 0.25
-#: Seconds between two times at which the log of one run is told.
+#: The minimum seconds between two updates of one run's log.
 _LOG_INTERVAL = 1.0
 
 
 class Notes:
-    """Progress and log of one run. Several threads of it may speak at a time."""
+    """The progress and log of one run. Several threads of the run may write concurrently."""
 
     def __init__(self, number: int) -> None:
         self._number = number
-        #: The last word that was not told yet. Taking it out is one step, so that none is lost.
+        #: The latest unsent progress. `pop` is atomic, so no update is lost.
         self._progress: deque[tuple[float, float | None, str]] = deque(maxlen=1)
         self._lines: deque[str] = deque(maxlen=LOG_LINES)
         self._has_lines = False
         self._log_due = time.monotonic() + _LOG_INTERVAL
 
     def progress(self, done: float, total: float | None, note: str) -> None:
-        """Note how far it is."""
+        """Record the run's progress."""
         self._progress.append((done, total, note))
 
     def log(self, lines: Sequence[str]) -> None:
-        """Note what it logged."""
+        """Record log lines."""
         self._lines.extend(lines)
         self._has_lines = True
 
     @property
     def lines(self) -> list[str]:
-        """The last lines that it logged."""
+        """The run's last log lines."""
         return list(self._lines)
 
     @property
     def has_news(self) -> bool:
-        """Whether something was said that was not told yet."""
+        """Whether there is unsent progress or log output."""
         return bool(self._progress) or self._has_lines
 
     def take(self, now: float) -> ProgressFrame | None:
-        """Return what there is to tell by now; None: nothing, or it is too early for it."""
+        """Return the frame to send now, or None if nothing is new or due."""
         log = None
         if self._has_lines and now >= self._log_due:
             self._has_lines, self._log_due = False, now + _LOG_INTERVAL
@@ -65,7 +65,7 @@ class Notes:
         return None if log is None and progress is None else ProgressFrame(self._number, Note(progress, log))
 
     def take_progress(self) -> Progress | None:
-        """Return how far it said it is; None: nothing new."""
+        """Return the latest unsent progress, or None."""
         try:
             done, total, note = self._progress.pop()
         except IndexError:
@@ -74,7 +74,7 @@ class Notes:
 
 
 class ProgressSender:
-    """Tells the supervisor what all runs of an executor say, on the alarms' thread. Shared by threads."""
+    """Sends the progress and logs of all runs to the supervisor, on the alarm thread. Thread-safe."""
 
     def __init__(self, line: SupervisorLine, alarms: Alarms) -> None:
         self._line = line
@@ -82,35 +82,35 @@ class ProgressSender:
         self._speaking: set[Notes] = set()
         self._is_planned = False
         self._told = 0.0
-        #: Held by the thread that makes a run's notes.
+        #: Held while a thread creates a run's `Notes`.
         self.opening = allocate_lock()
-        #: Tasks of which was logged that they wait for other jobs.
+        #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
         self._is_deaf = False
         at_fork(after_in_child=self._go_deaf)
 
     def _go_deaf(self) -> None:
-        """In a process that a task forks: nobody here tells anything, and who held a lock is not here."""
+        """Disable sending in a forked child, and replace the lock, whose holder does not exist in the child."""
         self._is_deaf, self.opening = True, allocate_lock()
 
     def hears(self, notes: Notes) -> bool:
-        """Tell whether somebody will see to what this run says next, or nobody ever will."""
+        """Return whether `hear` is unnecessary: the run is already in the next batch, or sending is disabled."""
         return self._is_deaf or notes in self._speaking
 
     def hear(self, notes: Notes) -> None:
-        """See to what a run has just said."""
+        """Add a run's updates to the next batch."""
         self._speaking.add(notes)
         if not self._is_planned:
             self._is_planned = True
             self._alarms.set(max(0.0, self._told + _INTERVAL - time.monotonic()), self._tell)
 
     def end(self, notes: Notes) -> Progress | None:
-        """Let go of a run that is over, and return its last word, should it be untold."""
+        """Remove a finished run, and return its latest progress if that is unsent."""
         self._speaking.discard(notes)
         return notes.take_progress()
 
     def _tell(self) -> None:
-        self._is_planned = False  # first: whoever speaks from now on plans anew
+        self._is_planned = False  # reset first, so that any later update schedules another batch
         self._told = now = time.monotonic()
         speaking = list(self._speaking)
         told = [said for notes in speaking if (said := notes.take(now)) is not None]

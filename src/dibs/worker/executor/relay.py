@@ -1,11 +1,11 @@
-"""Which of an executor's threads takes the next job.
+"""Decides which of an executor's threads takes the next job.
 
-Threads of Python run one at a time, and changing over costs more than a short job does. So while jobs are short, one
-thread runs them all, one after the other, with the baton in its hand. Another one watches it, and takes the baton
-from a thread that is in the same job a millisecond later: from then on each thread takes one job and passes it on.
+Python threads run one at a time, and a thread switch costs more than a short job. While jobs are short, one thread
+therefore keeps a lock, the baton, and runs them all in sequence. A second thread watches it, and takes the baton if
+one job lasts a millisecond. From then on, each thread takes one job and passes the baton on.
 
-How long a job takes is seen only while one thread runs them all: where they pass the baton on, a short one waits for
-the others to let it run. So now and then one thread tries anew.
+A job's duration can be measured only while one thread runs all jobs: otherwise a short job also waits for the other
+threads. So a thread periodically tries to keep the baton again.
 """
 
 from __future__ import annotations
@@ -18,39 +18,40 @@ from dibs.model.backoff import Backoff
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.frames import Start
 
-#: Seconds below which a job is short: what eight threads could do meanwhile is less than what changing over costs.
+#: Seconds below which a job is short: eight threads would gain less in that time than the switches cost.
 _SHORT = 0.0002
-#: Seconds that all wait for a job that turns out to be long.
+#: Seconds for which a job that turns out to be long blocks the other threads.
 _TIMEOUT = 0.001
-#: What a thread that tries anew is trusted with, and what it has earned at the most. A short job earns one, any other
-#: one costs as much as a try: another program may have had the processor.
+#: The initial trust of a try, and the maximum trust. A short job adds 1. Any other job subtracts only `_TRY`, because
+#: another program may have had the processor.
 _TRY, _MOST = 16, 64
 #: The pause after a failed try. If all jobs are long, the tries cost one millisecond a second.
 _BACKOFF = Backoff(first=0.002, limit=1.0, jitter=False)
-#: Seconds without a job after which there is peace: whoever watches sleeps, and the next job is passed on.
+#: Seconds without a job after which the relay is idle: the watcher sleeps, and the baton is passed on before the next
+#: job runs.
 _LULL = 0.005
 
 
 class Relay:
-    """Hands out the jobs of a line to threads."""
+    """Distributes the jobs from a `SupervisorLine` to threads."""
 
     def __init__(self, line: SupervisorLine) -> None:
         self.line = line
-        #: Held by the one who takes a job. He may keep it while he runs it.
+        #: Held by the thread that takes a job. It may keep the baton while it runs the job.
         self.baton = threading.Lock()
-        #: Held by the one who waits for the baton; the others wait for this.
+        #: Held by the watcher, the thread that waits for the baton. The other threads wait for this lock.
         self._watching = threading.Lock()
-        #: Who kept the baton last.
+        #: The last thread that kept the baton.
         self.keeper: SlotThread | None = None
-        #: Who has the baton waits for jobs. He passes it on before he runs the next one.
+        #: Whether the baton's holder is waiting for jobs. It passes the baton on before it runs the next one.
         self.is_idle = False
-        #: How far the next job is trusted to be short; 0: the baton is passed on before it.
+        #: The confidence that the next job is short. At 0, the baton is passed on before the job runs.
         self._trust = 0
         self._next_try = 0.0
         self._failures = 0
 
     def wait_for_baton(self) -> None:
-        """Return with the baton."""
+        """Block until this thread holds the baton."""
         with self._watching:
             while not self.baton.acquire(timeout=-1 if self.is_idle else _TIMEOUT):
                 keeper, now = self.keeper, time.monotonic()
@@ -59,7 +60,7 @@ class Relay:
                     return
 
     def judge(self, seconds: float, now: float) -> None:
-        """Note how long a job took, by the one who kept the baton meanwhile."""
+        """Record a job's duration. Called by the thread that kept the baton during the job."""
         if seconds >= _SHORT:
             self._trust -= _TRY
             if self._trust <= 0:
@@ -70,7 +71,7 @@ class Relay:
                 self._failures = 0
 
     def trusts(self, now: float) -> bool:
-        """Tell whether who has the baton is to keep it while he runs the next job."""
+        """Return whether the baton's holder should keep it while it runs the next job."""
         if self._trust == 0 and now >= self._next_try:
             self._trust = _TRY
         return self._trust > 0
@@ -82,18 +83,18 @@ class Relay:
 
 
 class SlotThread:
-    """One thread's part in it."""
+    """One thread's state in the relay."""
 
     def __init__(self, relay: Relay) -> None:
         self._relay = relay
-        #: When it began its job, as `time.monotonic()` says.
+        #: The `time.monotonic()` at which it started its job.
         self.begun = -math.inf
-        #: Holds one thing while it runs a job with the baton kept. Taking it out is one step, so either the thread
-        #: goes on with the baton or the watcher has it, never both.
+        #: Has one item while the thread runs a job and keeps the baton. `pop` is atomic, so either this thread or the
+        #: watcher gets the baton, never both.
         self._kept: list[None] = []
 
     def take(self) -> Start | None:
-        """Wait for the next job to run on this thread; None: no job will follow. It runs until the next call."""
+        """Wait for this thread's next job, which counts as running until the next call. Return None after `Stop`."""
         relay = self._relay
         now = time.monotonic()
         if self.let_go():
@@ -117,7 +118,7 @@ class SlotThread:
         return None
 
     def let_go(self) -> bool:
-        """Take the baton from this thread, if it has kept it; tell whether it had."""
+        """Take the baton from this thread if it has kept it, and return whether it had."""
         try:
             self._kept.pop()
         except IndexError:

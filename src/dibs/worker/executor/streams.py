@@ -21,7 +21,7 @@ def flush_each_line() -> None:
 
 
 class SavedStreams:
-    """The streams as they are when this object is created."""
+    """A snapshot of the standard streams."""
 
     def __init__(self) -> None:
         flush_each_line()  # the app may have installed a stream of its own
@@ -32,7 +32,7 @@ class SavedStreams:
         at_fork(after_in_child=self._close)
 
     def restore(self) -> bool:
-        """Put the saved streams back, and tell whether that was necessary."""
+        """Restore the saved streams, and return whether that was necessary."""
         replaced = [name for name, stream in self._streams.items() if getattr(sys, name) is not stream]
         for name in replaced:
             with suppress(Exception):  # the job's own object may raise anything
@@ -59,7 +59,7 @@ class SavedStreams:
                 self._was_reopened = True
 
     def restore_descriptors(self) -> bool:
-        """Point descriptors 1 and 2 at their saved files, and tell whether that was necessary."""
+        """Point descriptors 1 and 2 at their saved files, and return whether that was necessary."""
         changed = [number for number, copy in self._copies.items() if not _is_same_file(number, copy)]
         for number in changed:
             os.dup2(self._copies[number], number)
@@ -72,7 +72,7 @@ class SavedStreams:
 
 
 def is_closed(stream: Any) -> bool:
-    """Tell whether a stream, which may be any object, can no longer be written to."""
+    """Return whether a stream, which may be any object, can no longer be written to."""
     try:
         return getattr(stream, "closed", False) is True
     except ValueError:  # its buffer was detached

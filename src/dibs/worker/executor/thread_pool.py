@@ -19,7 +19,7 @@ _GEVENT_READ = 1
 
 
 def serve(executor: Executor) -> None:
-    """Run jobs until the supervisor says stop."""
+    """Run jobs until the supervisor sends `Stop`."""
     finish(executor.start())
     if executor.slots == 1:
         _serve_alone(executor)
@@ -55,7 +55,7 @@ def _serve_on_greenlets(executor: Executor) -> None:
             while start is not None:
                 line.finish(start.number, executor.run(start, interrupter))
                 start = line.take()
-        except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job for ever
+        except BaseException as error:  # noqa: BLE001 -- a slot without its greenlet would hold its job forever
             end_with(error)
         busy.remove(gevent.getcurrent())
 
@@ -75,7 +75,7 @@ def _serve_on_greenlets(executor: Executor) -> None:
 
 
 def _serve_on_threads(executor: Executor) -> None:
-    """Run a job per slot at a time, each on a thread that takes the next one itself: no hand-over between threads."""
+    """Run one thread per slot. Each thread takes its next job itself, so no job is passed between threads."""
     line = executor.line
     relay = Relay(line)
     interrupter = ThreadInterrupter(executor.alarms)
@@ -87,11 +87,11 @@ def _serve_on_threads(executor: Executor) -> None:
             runner = SlotThread(relay)
             while (start := runner.take()) is not None:
                 line.finish(start.number, executor.run(start, interrupter))
-        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job for ever
+        except BaseException as error:  # noqa: BLE001 -- a slot without its thread would hold its job forever
             end_with(error)
 
     slots = [
-        # Each with a context of its own that has what the start hooks set: a thread begins with an empty one.
+        # A thread starts with an empty context, so each gets a copy with the variables that the start hooks set.
         threading.Thread(target=copy_context().run, args=(work,), name=f"dibs-slot-{number}")
         for number in range(executor.slots)
     ]

@@ -1,9 +1,11 @@
-"""What surrounds a run in an executor: what it says of itself, its time limit, and whether its job is to go on.
+"""Wraps a run in an executor: its progress and log, its time limit, and its cancellation.
 
-A function that takes too long, or whose job is cancelled, is asked to end: a coroutine is cancelled (`looping.py`), a
-plain function gets `JobTimeout` or `JobCancelled` raised in it, here. What ignores that is ended by the supervisor,
-with its executor. An interrupt is open while the function itself runs and at no other time, so it never hits what
-surrounds a run, or the next job. It comes once in a run.
+A function that exceeds its time limit, or whose job is cancelled, is interrupted. A coroutine is cancelled
+(`asyncio_pool.py`). For a plain function, this module raises `JobTimeout` or `JobCancelled` in it. If the function
+ignores the interrupt, the supervisor kills its executor.
+
+A run is open to an interrupt only while the function itself runs, so an interrupt never hits the surrounding code or
+the next job. A run is interrupted at most once.
 """
 
 from __future__ import annotations
@@ -28,21 +30,21 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-#: Logged of a run that may never end.
+#: The warning for a run that may never end.
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
 
 class ExecutorWatch:
-    """Surrounds a run of any kind."""
+    """Wraps a run of any kind."""
 
     def __init__(self, line: SupervisorLine, teller: ProgressSender, number: int, message: Message) -> None:
         self._line = line
         self._teller = teller
         self._number = number
         self._notes: Notes | None = None
-        #: What is logged in the run is to be kept.
+        #: Whether the run's log lines are stored.
         self.keeps_log = not message.is_private
-        #: The run was interrupted because its job is to be cancelled.
+        #: Whether the run was interrupted because its job was cancelled.
         self.is_cancelled = False
 
     @property
@@ -56,39 +58,39 @@ class ExecutorWatch:
         return function(*args, **kwargs)
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
-        """Return what is to be judged where a `CancelledError` ended the run: the error, as far as is known."""
+        """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
         return error
 
     def is_lost(self) -> bool:
-        """Tell whether the broker has taken the job back."""
+        """Return whether the broker has taken the job back."""
         with self._masked():
             self._line.look()
         return self._number in self._line.lost
 
     def progress(self, done: float, total: float | None, note: str) -> None:
-        """Hear how far the job is."""
+        """Record the job's progress."""
         notes = self._notes or self._open_notes()
         notes.progress(done, total, note)
         self._tell(notes)
 
-    def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the word of the API
+    def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the API uses this name
         """Log, once per task, that its runs wait for other jobs."""
         del ending
         job = current_job()
         task = job.task or "none"
         if task not in self._teller.waiting:
             self._teller.waiting.add(task)
-            # Not a logger of the module's: an app that configures logging switches off those that there are.
+            # Not a module-level logger: an app that configures logging disables the existing loggers.
             logging.getLogger("dibs.job").warning(_AWAITS, task, job.queue, id)
 
     def log(self, lines: Sequence[str]) -> None:
-        """Keep lines that were logged in the run."""
+        """Store lines that the run logged."""
         notes = self._notes or self._open_notes()
         notes.log(lines)
         self._tell(notes)
 
     def lines(self) -> list[str]:
-        """Return the last lines that were logged; the run is over, so its last word is told."""
+        """Return the last log lines of the finished run, and send its latest progress."""
         notes = self._notes
         if notes is None:
             return []
@@ -97,7 +99,7 @@ class ExecutorWatch:
         return notes.lines
 
     def _open_notes(self) -> Notes:
-        with self._masked(), self._teller.opening:  # threads of one job may speak for the first time at once
+        with self._masked(), self._teller.opening:  # several threads of a job may report for the first time at once
             if self._notes is None:
                 self._notes = Notes(self._number)
             return self._notes
@@ -109,12 +111,12 @@ class ExecutorWatch:
 
     @contextmanager
     def _masked(self) -> Iterator[None]:
-        """Let no interrupt in while the executor's own work is done inside a run."""
+        """Defer interrupts while the executor's own code runs inside a run."""
         yield
 
 
 class FunctionWatch(ExecutorWatch):
-    """Surrounds a run of a plain function, on the thread that it is made on."""
+    """Wraps the run of a plain function. Create it on the thread that runs the function."""
 
     #: The greenlet that runs the function, if the slots are greenlets.
     greenlet: Any = None
@@ -131,20 +133,20 @@ class FunctionWatch(ExecutorWatch):
         ExecutorWatch.__init__(self, line, teller, number, message)  # `super()` is slow before Python 3.12
         self._interrupter = interrupter
         self._timeout = timeout
-        #: Which thread the function runs on.
+        #: The thread on which the function runs.
         self.thread = get_ident()
-        #: Holds one thing while an interrupt may come. Taking it out is one step, so either the run closes or one
-        #: interrupt comes, never both.
+        #: Has one item while the run is open to an interrupt. `pop` is atomic, so either the run closes or one
+        #: interrupt is raised, never both.
         self._open: list[None] = []
-        #: What is to be raised as soon as the run is open.
+        #: The pending exception, which is raised as soon as the run is open.
         self._wanted: type[BaseException] | None = None
-        #: What was raised, or is about to be.
+        #: The exception that was raised, or is about to be.
         self.sent: type[BaseException] | None = None
-        #: Nothing is about to be raised any more.
+        #: Whether the interrupt has been delivered.
         self.is_raised = False
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Call the function, open to an interrupt.
+        """Call the function, and allow interrupts while it runs.
 
         Raises:
             JobTimeout: it took too long.
@@ -154,7 +156,7 @@ class FunctionWatch(ExecutorWatch):
         interrupter, number = self._interrupter, self._number
         alarm = None if self._timeout is None else interrupter.alarms.set(self._timeout, self._expire)
         interrupter.watches[number] = self
-        if number in self._line.cancelled:  # looked up behind the entry: whoever reads of it later finds that
+        if number in self._line.cancelled:  # checked after registering, so that a later cancel finds the watch
             self._wanted = JobCancelled
         try:
             try:
@@ -162,7 +164,7 @@ class FunctionWatch(ExecutorWatch):
                 return function(*args, **kwargs)
             finally:
                 if not self.take():
-                    interrupter.settle(self)  # an interrupt that comes in here ends the run like any other
+                    interrupter.settle(self)  # an interrupt that is raised here ends the run like any other
         except JobTimeout as error:
             if self.sent is JobTimeout:
                 error.args = (overtime_text(self._timeout or 0.0),)
@@ -177,13 +179,13 @@ class FunctionWatch(ExecutorWatch):
                     self._line.send(RecycleRequest())
 
     def interrupt(self, kind: type[BaseException]) -> None:
-        """Have `kind` raised in the function, unless something else is already. Any thread may ask for it."""
+        """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""
         if self._wanted is None:
             self._wanted = kind
             self._interrupter.interrupt(self)
 
     def take(self) -> bool:
-        """Claim the right to interrupt; tell whether the run is open."""
+        """Claim the right to interrupt. Return whether the run was open."""
         try:
             self._open.pop()
         except IndexError:
@@ -191,7 +193,10 @@ class FunctionWatch(ExecutorWatch):
         return True
 
     def take_wanted(self) -> type[BaseException] | None:
-        """Claim the right to interrupt and return what is to be raised; None: nothing, or the run is not open."""
+        """Claim the right to interrupt, and return the pending exception.
+
+        Return None if no exception is pending or the run is closed.
+        """
         kind = self._wanted
         if kind is None or not self.take():
             return None
@@ -203,7 +208,7 @@ class FunctionWatch(ExecutorWatch):
         self._open.append(None)
 
     def admit(self) -> None:
-        """Open the run to an interrupt, on its own thread; one that found it closed is raised now."""
+        """Open the run to interrupts, on its own thread. Raise an interrupt that arrived while it was closed."""
         self._open.append(None)
         if self._wanted is not None and (kind := self.take_wanted()) is not None:
             self.is_raised = True
@@ -211,9 +216,9 @@ class FunctionWatch(ExecutorWatch):
 
     @contextmanager
     def _masked(self) -> Iterator[None]:
-        """Let no interrupt in while the executor's own work is done inside a run."""
+        """Defer interrupts while the executor's own code runs inside a run."""
         if get_ident() != self.thread or not self.take():
-            yield  # nothing is raised on the task's other threads, and here only once
+            yield  # the task's other threads are never interrupted, and this one only once
             return
         try:
             yield
@@ -221,25 +226,25 @@ class FunctionWatch(ExecutorWatch):
             self.admit()
 
     def _expire(self) -> None:
-        """Ask the run to end, on the alarms' thread; then tell of it, should it go on."""
+        """Interrupt the run from the alarm thread, and report it as overdue if it keeps running."""
         self.interrupt(JobTimeout)
-        # Not cancelled: the supervisor knows which runs have ended.
+        # This alarm is never cancelled: the supervisor knows which runs have ended.
         self._interrupter.alarms.set(INTERRUPT_TIMEOUT, lambda: self._line.send(Overdue(self._number)))
 
 
 class Interrupter(Protocol):
-    """How an interrupt gets to where a function runs."""
+    """Delivers an interrupt to a running function."""
 
     alarms: Alarms
-    #: An executor in which it was used is to be replaced.
+    #: Whether the executor must be replaced after an interrupt.
     wears_out: bool
-    #: The runs that are surrounded now, by their numbers.
+    #: The watches of the current runs, by run number.
     watches: dict[int, FunctionWatch]
 
     def interrupt(self, watch: FunctionWatch) -> None:
-        """Raise in that run what it wants, if it is open."""
+        """Raise the run's pending exception in it, if the run is open."""
         ...
 
     def settle(self, watch: FunctionWatch) -> None:
-        """Return when no interrupt is on its way to that run any more. One may still be raised in here."""
+        """Wait until no interrupt is in flight to the run. This call may still raise the interrupt."""
         ...

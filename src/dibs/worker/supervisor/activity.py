@@ -11,9 +11,9 @@ from dibs.text.logformat import one_line
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds of one period, and the most jobs in it that get a line each.
+#: The length of a period in seconds, and the maximum number of jobs per period that get their own line.
 _PERIOD, _MOST_LINES = 2.0, 20
-#: Most tasks that a summary names.
+#: The maximum number of tasks that a summary names.
 _MOST_TASKS = 5
 
 

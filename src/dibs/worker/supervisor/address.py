@@ -1,4 +1,4 @@
-"""Where a worker is to be asked how it is: `9108`, `host:9108` or `[::1]:9108`."""
+"""Parses the address of a worker's metrics server: `9108`, `host:9108` or `[::1]:9108`."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ _LOOPBACK = "127.0.0.1"
 
 
 def read_address(text: str) -> tuple[str, int]:
-    """Return host and port; without a host it is this machine alone that may ask.
+    """Return the host and the port. The default host is the loopback address.
 
     Raises:
-        BadOption: there is no port, or none that there can be.
+        BadOption: the port is missing or invalid.
     """
     host, _, port = text.rpartition(":")
     host = host.removeprefix("[").removesuffix("]") if host.startswith("[") else host

@@ -38,7 +38,7 @@ _TIMEOUT_INTERVAL = 0.25
 
 
 class BrokerClient:
-    """The one owner of a worker's consumer."""
+    """The sole owner of a worker's consumer."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
@@ -55,7 +55,7 @@ class BrokerClient:
         self.tally: OutcomeCounters | None = None
         self._complaint_due = 0.0
         self._on_dead: Sequence[DeathHandler] = ()
-        #: While the broker refuses: nothing is received, and outcomes are kept.
+        #: The backoff after a broker error. While it lasts, nothing is received, and outcomes are kept.
         self.pause = RetryPause()
         #: The consumed queues, known after `connect`.
         self.queues: tuple[str, ...] = ()
@@ -69,7 +69,7 @@ class BrokerClient:
         self.scheduling = Scheduling()
 
     def connect(self, ready: Ready, options: WorkerOptions) -> None:
-        """Connect to the app's broker. Raises what `consume` raises."""
+        """Connect to the app's broker. Raises the same errors as `consume`."""
         self._broker, self._consumer, self.queues = consume(ready, options)
         self.tasks = tuple(ready.tasks)
         self._on_dead = ready.on_dead
@@ -95,12 +95,12 @@ class BrokerClient:
 
     @property
     def is_consuming(self) -> bool:
-        """Whether it receives: it is connected, and the broker does not refuse."""
+        """Whether it can receive: it is connected, and is not backing off after a broker error."""
         return self.is_connected and not self.pause.is_on
 
     @property
     def location(self) -> str:
-        """Where the broker is, for people."""
+        """The broker's location, for display."""
         return self._broker.location if self._broker is not None else ""
 
     @property
@@ -126,7 +126,7 @@ class BrokerClient:
         return until_poll if timeout is None or until_poll < timeout else timeout
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
-        """Log an outcome and keep it for `record`, with the jobs of `on_dead` for a death."""
+        """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, delivery.message, self._on_dead)
         self._outcomes.append((delivery, outcome))
@@ -138,7 +138,7 @@ class BrokerClient:
             self.ended[type(outcome)] += 1
 
     def interrupt(self, delivery: Delivery, run: Run) -> None:
-        """Note a run that was cut off without an outcome, for the job's history."""
+        """Record an interrupted run without an outcome, for the job's history."""
         self._interrupted.append((delivery, Note(interrupted=run)))
 
     def release(self, deliveries: Iterable[Delivery]) -> None:
@@ -222,7 +222,7 @@ class BrokerClient:
             log.warning(text, error)
 
     def is_drained(self) -> bool:
-        """Tell whether the broker counts nothing ready in the queues that are consumed here."""
+        """Return whether the broker counts no ready job in this worker's queues."""
         if self._drain_check is None or self._outcomes or self.scheduling.is_running:
             return False
         try:
@@ -231,7 +231,7 @@ class BrokerClient:
         except BrokerError as error:
             self._begin_pause(error)
             return False
-        # What was handed out while the broker counted is ready nowhere, but there to be received.
+        # A job that was delivered during the count is not counted as ready, but can still be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
 
     def close(self, timeout: Callable[[], float]) -> None:
@@ -262,5 +262,5 @@ class BrokerClient:
             return
         if self._consumer is not None and self._is_heard:
             self._is_heard = False
-            self._selector.unregister(self._consumer)  # nobody reads it meanwhile, so it may stay readable
+            self._selector.unregister(self._consumer)  # it is not read during the pause, so it may stay readable
         log.error("the broker refuses; trying again in %.1f s: %s", self.pause.seconds, error)

@@ -1,5 +1,7 @@
-"""Jobs that somebody asked to be cancelled, and that this worker has: what did not begin ends at once, the rest is
-asked to end in its executor. What ignores that is `watchdog.py`'s.
+"""Cancels the jobs that this worker holds.
+
+An unstarted job ends at once, and a running job is interrupted in its executor. `watchdog.py` handles jobs that
+ignore the interrupt.
 """
 
 from __future__ import annotations
@@ -15,16 +17,16 @@ from dibs.worker.supervisor.slots import Slots
 
 
 class Canceller:
-    """Carries out what the broker says is to be cancelled."""
+    """Applies the cancel requests that the broker reports."""
 
     def __init__(self, slots: Slots, client: BrokerClient) -> None:
         self._slots = slots
         self._client = client
-        #: Receipts of what was to be cancelled when that was last looked at: it is said again and again.
+        #: The receipts that had a cancel request at the last check. The broker reports them repeatedly.
         self._asked: frozenset[object] = frozenset()
 
     def sift(self, deliveries: list[Delivery]) -> list[Delivery]:
-        """Cancel what is to be cancelled, and return those that were only just received and are not."""
+        """Apply the cancel requests, and return the newly received deliveries that are not cancelled."""
         asked = self._client.cancelled()
         if not asked:
             self._asked = asked
@@ -56,13 +58,13 @@ class Canceller:
             child.cancel(begun, time.monotonic() + INTERRUPT_TIMEOUT)
 
     def wake(self, now: float) -> None:
-        """Have the executors read what is to end there."""
+        """Signal the executors to read their cancel requests."""
         for child in self._slots.children:
             if child.cancelled:
                 child.wake(now)
 
     def timeout(self, now: float) -> float | None:
-        """Return in how many seconds an executor is to be woken, or loses its timeout; None: nothing is foreseen."""
+        """Return the seconds until the next signal or cancel deadline, or None if there is none."""
         waits = [
             min(child.wake_at, *child.cancelled.values()) - now
             for child in self._slots.children
@@ -72,5 +74,5 @@ class Canceller:
 
 
 def final(outcome: Outcome) -> Outcome:
-    """Return what becomes of a job whose run ended so though it was to be cancelled: it does not come again."""
+    """Return the final outcome of a job with a cancel request: a retry becomes a cancellation."""
     return Cancelled(outcome.run) if isinstance(outcome, RetryIn) else outcome

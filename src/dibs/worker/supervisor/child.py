@@ -35,11 +35,11 @@ from dibs.worker.supervisor.prefetch import PrefetchWindow
 
 log = logging.getLogger("dibs.worker")
 
-#: What the jobs of an executor may weigh before it gets no more ahead.
+#: An executor gets no more prefetched jobs once the bodies of its jobs have this many bytes.
 _AHEAD_BYTES = 8 * 1024 * 1024
-#: Bytes asked of the socket at a time.
+#: The maximum bytes per read from the socket.
 _READ_BYTES = 64 * 1024
-#: Seconds between two signals to an executor that has to read what is to be ended.
+#: Seconds between two signals to an executor that must read its cancel requests.
 _WAKE_INTERVAL = 1.0
 #: The supervisor's descriptors for one executor: a socket, the pipe of permits and the pipe of its `ProcessGroup`.
 _DESCRIPTORS_PER_EXECUTOR = 5
@@ -74,66 +74,67 @@ class Child:
             theirs.close()
         self._inbox = FrameReader()
         self._outbox = bytearray()
-        #: The supervisor waits until the socket takes more.
+        #: Whether the supervisor is waiting for the socket to become writable.
         self.is_clogged = False
-        #: What it has, by the number of the run, in the order in which it starts them.
+        #: Its deliveries by run number, in the order in which it starts them.
         self.running: dict[int, Delivery] = {}
-        #: When it got each of them, in ms since 1970.
+        #: When each of these was assigned, in ms since 1970.
         self.since: dict[int, int] = {}
-        #: Those of them that are to be ended, each with the time at which it must have ended.
+        #: The runs that must be cancelled, each with the deadline by which it must have ended.
         self.cancelled: dict[int, float] = {}
         self._wake_at = 0.0
         #: When it was started, in ms since 1970.
         self.started = now_ms()
         self._epoch = 0
-        #: Jobs in the outbox whose permits were not sent.
+        #: The number of jobs in the outbox whose permits have not been sent.
         self._unpermitted = 0
-        #: How much it may have.
+        #: How many jobs it may hold.
         self.window = PrefetchWindow(setup.slots)
         self._slots = setup.slots
-        #: What the bodies that it has weigh.
+        #: The total size of the bodies that it holds.
         self._body_bytes = 0
         self._is_killed = False
         self.is_ready = False
-        #: Its end of the socket is closed.
+        #: Whether it has closed its end of the socket.
         self.is_silent = False
-        #: It could not import the app, and said so.
+        #: Whether it reported that it could not import the app.
         self.is_refused = False
-        #: It is kept for suspects: it runs one at a time and nothing else.
+        #: Whether it is reserved for suspects. It then runs one at a time, and no other jobs.
         self.is_quarantine = False
-        #: It gets nothing more, and is told to end when what it runs has ended.
+        #: Whether it is retired: it gets no more jobs, and is stopped when its current jobs have ended.
         self.is_retired = False
-        #: It was told to end.
+        #: Whether `Stop` was sent to it.
         self.is_stopped = False
-        #: Why another one is to take its place; empty: it is as good as new.
+        #: The reason why it must be replaced, or "" if there is none.
         self.worn_by = ""
-        #: How many jobs ended in it.
+        #: The number of jobs that it has finished.
         self.finished = 0
         self._max_jobs = max_jobs
         self._unseen = 0
-        #: Its runs that have a time limit, each with the time at which it must have ended or been told of.
+        #: Its runs that have a time limit, each with the deadline by which it must have ended or been reported as
+        #: overdue.
         self.limited: dict[int, tuple[float, TimerStarted]] = {}
-        #: Those of them that ignore that their time is over.
+        #: The runs that ignore their time limit.
         self.overdue: set[int] = set()
         #: The outcomes of runs that wait for their leftovers.
         self.lingering: dict[int, Outcome] = {}
-        #: What becomes of what it runs, where the supervisor itself killed it.
+        #: The outcomes of its runs, if the supervisor itself killed it.
         self.verdicts: dict[int, Outcome] | None = None
         self.post(setup)
         self.flush()
 
     @property
     def pid(self) -> int:
-        """Its process id, and that of its session and process group."""
+        """Its process id, which is also the id of its session and process group."""
         return self._group.pid
 
     def fileno(self) -> int:
-        """The socket's descriptor."""
+        """Return the socket's descriptor."""
         return self._socket.fileno()
 
     @property
     def room(self) -> int:
-        """How many more jobs it may have."""
+        """How many more jobs it may hold."""
         most = self.window.size if self._body_bytes < _AHEAD_BYTES else self._slots
         if self._max_jobs is not None:
             most = min(most, self._max_jobs - self.finished)
@@ -199,7 +200,7 @@ class Child:
         return held
 
     def update_clogged(self) -> bool:
-        """Set `is_clogged` after a flush, and tell whether it changed."""
+        """Set `is_clogged` after a flush, and return whether it changed."""
         was_clogged, self.is_clogged = self.is_clogged, bool(self._outbox)
         return was_clogged != self.is_clogged
 
@@ -209,7 +210,7 @@ class Child:
             append(self._outbox, frame)
 
     def start(self, number: int, delivery: Delivery) -> None:
-        """Have it run a delivery when a slot is free."""
+        """Assign a delivery, which the executor runs when a slot is free."""
         if len(self.running) < self._slots:
             self.window.begin(time.monotonic())
         self.running[number] = delivery
@@ -221,7 +222,7 @@ class Child:
             self._check_job_limit(self._max_jobs)
 
     def finish(self, number: int) -> Delivery:
-        """Return the delivery of a run that ended; `advance` is to follow."""
+        """Remove and return the delivery of a finished run. The caller must call `advance` afterwards."""
         delivery = self.running.pop(number)
         del self.since[number]
         self._body_bytes -= len(delivery.message.body)
@@ -239,7 +240,7 @@ class Child:
         return delivery
 
     def advance(self) -> bool:
-        """See how much may be held ahead, by the runs that have ended since the last call; tell whether any has."""
+        """Update the prefetch window with the runs that have ended since the last call. Return whether any have."""
         if not self._unseen:
             return False
         self.window.advance(time.monotonic(), self._unseen)
@@ -247,37 +248,40 @@ class Child:
         return True
 
     def run_of(self, number: int) -> Run:
-        """Return the record of a run that ends here and now, as far as it is seen from outside."""
+        """Return the record of a run that ends now, with the times that the supervisor observed."""
         return Run(self.since[number], now_ms())
 
     @property
     def unstarted(self) -> set[int]:
-        """What it has beyond its slots: that is not begun, nor about to be."""
+        """The runs beyond its slots, which have not started and are not about to."""
         return set(list(self.running)[self._slots :])
 
     def cancel(self, numbers: Collection[int], deadline: float) -> None:
-        """Have these runs ended, until then."""
+        """Cancel these runs. They must have ended by `deadline`."""
         self.cancelled |= dict.fromkeys(numbers, deadline)
         self.post(CancelRuns(list(self.cancelled)))
         self._wake_at = 0.0
 
     @property
     def wake_at(self) -> float:
-        """When it is to be woken next so that it reads what is to be ended; never while that waits to be sent."""
+        """The time of the next signal to read cancel requests. Infinite while the outbox has unsent frames."""
         return math.inf if self._outbox else self._wake_at
 
     def wake(self, now: float) -> None:
-        """Wake it if it is time to: it may run functions on all threads. One signal may come where it can't read."""
+        """Signal it if that is due, because all its threads may be running functions.
+
+        The signal is repeated, since one may arrive when the executor cannot read.
+        """
         if now >= self.wake_at:
             self._wake_at = now + _WAKE_INTERVAL
             self._group.wake()
 
     def tell_lost(self, receipts: Collection[object]) -> None:
-        """Tell it which of its jobs the broker has taken back, by their receipts."""
+        """Notify it of the jobs that the broker has taken back, given their receipts."""
         self.post(Lost([number for number, held in self.running.items() if held.receipt in receipts]))
 
     def recall(self) -> list[Delivery]:
-        """Take back what it has not started."""
+        """Take back the jobs that it has not started."""
         try:
             count = len(os.read(self._permits, 4096)) + self._unpermitted
         except BlockingIOError:
@@ -294,12 +298,12 @@ class Child:
         return recalled
 
     def keep_open(self, descriptors: Sequence[int]) -> None:
-        """Hand descriptors over that it is to hold open while it lives. Call before the first `start`."""
-        with suppress(BrokenPipeError, ConnectionResetError):  # it died; whoever reaps it sees to the rest
+        """Pass it descriptors that it must keep open until it exits. Call this before the first `start`."""
+        with suppress(BrokenPipeError, ConnectionResetError):  # it died, which is handled when it is reaped
             send_descriptors(self._socket, pack((Keep(),)), descriptors)
 
     def flush(self) -> None:
-        """Send the permits, then as much of the outbox as the socket takes."""
+        """Send the permits, then as much of the outbox as the socket accepts."""
         if self._unpermitted:
             os.write(self._permit_writer, bytes((self._epoch,)) * self._unpermitted)
             self._unpermitted = 0
@@ -309,15 +313,15 @@ class Child:
             except BlockingIOError:
                 return
             except (BrokenPipeError, ConnectionResetError):
-                self._outbox.clear()  # it died; whoever reaps it sees to its jobs
+                self._outbox.clear()  # it died; its jobs are handled when it is reaped
                 return
             del self._outbox[:sent]
 
     def read(self) -> list[Frame]:
-        """Return the frames that have come; where there are none, sees whether there will be more.
+        """Return the frames that have arrived. Set `is_silent` if the executor has closed its socket.
 
         Raises:
-            msgspec.DecodeError: the bytes are no frames: a task wrote to a descriptor that was not its own.
+            msgspec.DecodeError: the bytes are not frames, because a task wrote to a descriptor that it does not own.
         """
         frames: list[Frame] = []
         while not self.is_silent:
@@ -330,17 +334,17 @@ class Child:
             self.is_silent = not data
             frames += self._inbox.feed(data)
             if len(data) < _READ_BYTES:
-                break  # that was all; to be told so by an exception costs more than the next turn
+                break  # drained; reading until `BlockingIOError` would cost more than another turn
         return frames
 
     def stop(self) -> None:
-        """Ask it to run its stop hooks and end."""
+        """Ask it to run its stop hooks and exit."""
         self.is_stopped = True
         self.post(Stop())
         self.flush()
 
     def kill(self) -> None:
-        """Kill it and all that its jobs started in its process group."""
+        """Kill it, and all processes that its jobs started in its process group."""
         others = {} if self._is_killed else find_group(self.pid)
         self._is_killed = True
         if not self._group.kill():
@@ -355,9 +359,9 @@ class Child:
             )
 
     def reap(self, *, is_waiting: bool = False) -> ExecutorExit | None:
-        """Return how it died, or None if it lives. Its process group is killed before it is reaped.
+        """Return how it exited, or None if it is alive. Its process group is killed before it is reaped.
 
-        While it is a zombie its number can't be given to a stranger, so the kill hits only its own.
+        The pid of a zombie cannot be reused, so the kill cannot hit an unrelated process group.
         """
         if not self._group.has_exited(is_waiting=is_waiting):
             return None
@@ -366,7 +370,7 @@ class Child:
 
     @property
     def memory_bytes(self) -> int:
-        """How much memory it has in use now (RSS); 0 where the system does not tell."""
+        """Its current memory use (RSS), or 0 if the system does not report it."""
         return resident_bytes(self.pid)
 
     def close(self) -> None:
@@ -384,13 +388,13 @@ class ExecutorExit:
     """How an executor ended."""
 
     def __init__(self, code: int, peak_bytes: int) -> None:
-        #: Exit status; the negative signal number where a signal ended it.
+        #: The exit status, or the negated signal number if a signal ended it.
         self.code = code
-        #: Most memory that it had in use.
+        #: Its peak memory use.
         self.peak_bytes = peak_bytes
 
     def __str__(self) -> str:
-        """Tell the cause of death, for people."""
+        """Describe the cause of the exit, for display."""
         memory = f"peak memory {self.peak_bytes / 1048576:.0f} MiB"
         if self.code >= 0:
             return f"exit status {self.code}, {memory}"

@@ -1,4 +1,4 @@
-"""From what an executor says of its app to the queues that its worker consumes."""
+"""Chooses a worker's queues from an executor's description of the app, and starts consuming them."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ log = logging.getLogger("dibs.worker")
 
 
 def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tuple[str, ...]]:
-    """Connect to the app's broker and begin to consume; returns the queues too.
+    """Connect to the app's broker and start consuming. Return the broker, the consumer and the queues.
 
     Raises:
-        UnknownQueue: `-q` names a queue that the app does not and that has none of its jobs, or there is none at all.
-        BadURL: the broker can't be shared with other processes.
-        BrokerError: the broker can't be used.
+        UnknownQueue: `-q` names an undeclared queue that holds none of the app's jobs, or the app has no queue.
+        BadURL: the broker cannot be shared with other processes.
+        BrokerError: the broker cannot be used.
     """
     names = sorted(queue.name for queue in ready.queues)
     chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
@@ -50,7 +50,7 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
 
 
 def _find_stranded(ready: Ready, names: set[str]) -> set[str]:
-    """Return those of these undeclared queues in which jobs of the app's tasks wait, as after a task has moved."""
+    """Return the undeclared queues in `names` in which jobs of the app's tasks wait, as after a task has moved."""
     if names:
         broker = connect(
             ready.url, namespace=ready.namespace, handover_timeout=5, may_declare=False, may_create=False

@@ -1,4 +1,4 @@
-"""How a worker is, for those who ask from other threads: it turns, it is ready, what it has counted."""
+"""A worker's liveness, readiness and metrics, for the threads that serve them."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ from dibs.worker.supervisor.snapshots import SnapshotPublisher
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds after which a loop that does not turn counts as stuck. A broker may keep one waiting for some.
+#: Seconds without a turn after which the supervisor's loop counts as stuck. A broker may block it for several.
 STUCK_AFTER = 15.0
-#: Seconds for which what the broker counted is shown again.
+#: Seconds for which the broker's counts are cached.
 _FRESH = 5.0
 #: Seconds that counting may wait for the broker.
 _TIMEOUT = 3.0
 
 
 class Health:
-    """Written by the supervisor's thread, which waits for nobody here; read by the threads that serve."""
+    """Written by the supervisor's thread, which never blocks here, and read by the HTTP server's threads."""
 
     def __init__(self, client: BrokerClient, snapshots: SnapshotPublisher, shutdown: Shutdown) -> None:
         self._client = client
@@ -47,31 +47,31 @@ class Health:
         self._ages = QueueAges(now_ms())
         self._depths: QueueCounts | None = None
         self._storage = StorageCheck(client)
-        #: An executor has imported the app and accepts jobs.
+        #: Whether an executor has imported the app and accepts jobs.
         self.has_executor = False
 
     def know(self, ready: Ready) -> None:
-        """Learn what the app is that is connected now, and have its outcomes counted."""
+        """Set up the queue counts and the outcome counters for the app that has just connected."""
         self._depths = QueueCounts(ready, self._client.queues)
         self._client.tally = OutcomeCounters(ready.tasks)
 
     def turn(self) -> None:
-        """Note that the supervisor's loop turns."""
+        """Record a turn of the supervisor's loop."""
         self._turned = time.monotonic()
 
     @property
     def timeout(self) -> float:
-        """How long the loop may wait for news, so that one that waits isn't taken for one that is stuck."""
+        """How long the loop may wait for events, so that an idle loop is not mistaken for a stuck one."""
         return STUCK_AFTER / 3
 
     @property
     def is_well(self) -> bool:
-        """Whether the supervisor's loop turns."""
+        """Whether the supervisor's loop is responsive."""
         return time.monotonic() - self._turned < STUCK_AFTER
 
     @property
     def is_ready(self) -> bool:
-        """Whether it takes jobs: it has an executor, its broker answers, and it has not been told to end."""
+        """Whether the worker takes jobs: it has an executor, its broker responds, and it is not shutting down."""
         if not self.is_well or self._depths is None or not self._client.is_consuming or self._shutdown.is_begun:
             return False
         return self.has_executor and bool(self._depths.ask())
@@ -83,7 +83,7 @@ class Health:
         return None if self._storage.passes() else "the broker cannot store jobs; the worker's log has the cause"
 
     def page(self) -> str:
-        """Return all metrics, as Prometheus reads them."""
+        """Return all metrics in the Prometheus text format."""
         is_ready = self.is_ready
         families = [
             Family(
@@ -98,7 +98,7 @@ class Health:
         if (tally := self._client.tally) is not None:
             families += tally.families()
         if self._depths is not None:
-            # RabbitMQ counts no consumer of a busy worker that has given up its own: this one is there all the same.
+            # RabbitMQ does not count a busy worker that has cancelled its consumer, but this worker exists.
             queues = [replace(info, consumers=max(info.consumers, int(is_ready))) for info in self._depths.ask()]
             gate, schedules = self._depths.features()
             # Unique and limited jobs do not start in order, so the last job says nothing about the others.
@@ -110,7 +110,7 @@ class Health:
         return render(families)
 
     def close(self) -> None:
-        """Let go of the broker."""
+        """Close the broker connection that is used for counting."""
         if self._depths is not None:
             self._depths.close()
 
@@ -149,7 +149,7 @@ class StorageCheck:
 
 
 class QueueCounts:
-    """What the broker counts in a worker's queues, over a connection of its own: the worker's has work to do."""
+    """The broker's counts for a worker's queues. Uses a separate connection, because the worker's own is busy."""
 
     def __init__(self, ready: Ready, queues: tuple[str, ...]) -> None:
         self._ready = ready
@@ -164,7 +164,10 @@ class QueueCounts:
         self.ready_since: dict[str, int] = {}
 
     def ask(self) -> list[QueueInfo]:
-        """Return them, some seconds old at the most; none while the broker refuses or lets others wait for it."""
+        """Return the counts, at most a few seconds old.
+
+        Empty if the broker fails, or another thread's count hangs.
+        """
         if self._lock.acquire(timeout=_TIMEOUT):
             try:
                 if time.monotonic() - self._asked >= _FRESH:
@@ -207,9 +210,9 @@ class QueueCounts:
             self.counted = now_ms()
             return [info for info in self._broker.queues(self._queues) if info.name in self._queues]
         except BrokerError:
-            return []  # the worker itself says in its log what is wrong with it
+            return []  # the worker itself logs the broker's errors
 
     def close(self) -> None:
-        """Let go of the broker."""
+        """Close the broker connection."""
         if self._broker is not None:
             self._broker.close()

@@ -28,7 +28,7 @@ class NoteCollector:
     def hear(self, child: Child, number: int, note: Note) -> None:
         """Accept a note from an executor."""
         if (delivery := child.running.get(number)) is None:
-            return  # it came late
+            return  # the note arrived late
         if note.progress is not None:
             self.progress[number] = note.progress
         if number in self._news:

@@ -1,4 +1,4 @@
-"""A pause that grows while something keeps failing."""
+"""An exponential backoff for an operation that keeps failing."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ _BACKOFF = Backoff(first=0.5, limit=10.0, jitter=False)
 
 
 class RetryPause:
-    """Doubles with each failure in a row; a success resets it."""
+    """A pause that doubles with each consecutive failure. A success resets it."""
 
     def __init__(self) -> None:
-        #: How long the last pause was.
+        #: The length of the last pause.
         self.seconds = 0.0
         #: When it began, in ms since 1970.
         self.began = 0
@@ -29,15 +29,15 @@ class RetryPause:
         self._end = time.monotonic() + self.seconds
 
     def reset(self) -> None:
-        """End the pause: all is well again."""
+        """End the pause and reset the backoff."""
         self._end, self.seconds, self._failures = None, 0.0, 0
 
     @property
     def is_on(self) -> bool:
-        """Whether it lasts."""
+        """Whether a pause is in progress."""
         return self._end is not None and time.monotonic() < self._end
 
     @property
     def left(self) -> float | None:
-        """How many seconds are left of a pause that lasts; None: it does not."""
+        """The remaining seconds of the pause, or None if none is in progress."""
         return max(0.0, self._end - time.monotonic()) if self.is_on and self._end is not None else None

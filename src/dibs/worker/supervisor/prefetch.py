@@ -1,52 +1,53 @@
-"""How much an executor may have at a time: its slots, and while its jobs are short some more ahead.
+"""How many jobs an executor may hold: one per slot, plus some prefetched ones while its jobs are short.
 
-Holding ahead is what makes short jobs fast: the next one is there when the last one ends. It must not make anyone
-wait (P5), so it is earned by a row of jobs that end in quick succession, never exceeds what is done within a
-moment at the pace of late, and ends with the first job that takes long.
+Prefetching makes short jobs fast, because the next job is already there when one ends. It must not delay jobs
+(guarantee P5, fair dispatch). The window therefore grows only after a series of jobs that end in quick succession,
+never exceeds what the executor finishes in `AHEAD` seconds at its recent pace, and is reset by the first long job.
 """
 
 from __future__ import annotations
 
-#: Seconds for which work may be held ahead.
+#: The seconds of work that may be prefetched.
 AHEAD = 0.02
-#: Seconds between the ends of two jobs that are expected of an executor of which nothing is known.
+#: The assumed seconds between the ends of two jobs, until an executor's pace has been measured.
 _FIRST_PACE = 0.005
-#: Seconds without a job's end after which what is held ahead goes to others: half of the 50 ms that P5 allows.
+#: Prefetched jobs are requeued after this many seconds without a job ending: half of the 50 ms that P5 allows.
 RECALL_AFTER = 0.025
-#: So many jobs in a row are the least that proves anything; the pace is their mean, older ones fading.
+#: The minimum number of consecutive short jobs before the window grows. The pace is their exponential moving average.
 EVIDENCE = 8
 _FADING = 1 - 1 / EVIDENCE
-#: Most jobs that an executor has at a time.
+#: The maximum number of jobs that an executor holds.
 MOST = 256
 
 
 class PrefetchWindow:
-    """The size of one executor's share. Times are those of `time.monotonic()`."""
+    """The prefetch window of one executor. Times are from `time.monotonic()`."""
 
     def __init__(self, slots: int) -> None:
-        #: How many jobs the executor may have.
+        #: How many jobs the executor may hold.
         self.size = slots
         self._slots = slots
         self._row = 0
         self._pace = _FIRST_PACE
-        #: When a job last ended, or came to a free slot.
+        #: When a job last ended, or was assigned to a free slot.
         self.progress = 0.0
 
     def begin(self, now: float) -> None:
-        """Note that a job came to a free slot."""
+        """Record that a job was assigned to a free slot."""
         self.progress = now
 
     def advance(self, now: float, ends: int = 1) -> None:
-        """Note that jobs ended: double while the pace allows it, fall back where one took long.
+        """Record that jobs ended. Double the window while the pace allows it, and reset it after a long job.
 
-        Of several whose ends were heard of together none took long: it was whoever listens that did not get to it.
+        Ends that are reported together share the elapsed time: the supervisor was late to read them, and no single
+        job took that long.
         """
         gap = (now - self.progress) / ends
         self.progress = now
         if gap >= RECALL_AFTER:
             self.fall_back()
             return
-        # A gap of some milliseconds may as well be the machine's as the job's: it slows the pace, no more.
+        # A gap of a few milliseconds may be caused by the machine and not the job, so it only slows the pace.
         self._pace += (gap - self._pace) * (1 - _FADING**ends)
         self._row += ends
         if (self.size - self._slots) * self._pace > AHEAD:
@@ -56,17 +57,17 @@ class PrefetchWindow:
 
     @property
     def _most(self) -> int:
-        """What is done within a moment at the pace of late, beside what fills the slots."""
+        """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent pace."""
         return max(self._slots, min(MOST, self._slots + int(AHEAD / max(self._pace, 1e-6))))
 
     def fall_back(self) -> None:
-        """Hold nothing ahead until short jobs have proved anew that nobody waits for it."""
+        """Stop prefetching until short jobs show again that it delays nothing."""
         self.size, self._row, self._pace = self._slots, 0, _FIRST_PACE
 
     def is_stale(self, held: int, now: float) -> bool:
-        """Tell whether an executor that has so many jobs holds some ahead of one that takes long after all."""
+        """Return whether an executor with `held` jobs has prefetched jobs that wait behind a long one."""
         return held > self._slots and now >= self.progress + RECALL_AFTER
 
     def timeout(self, held: int, now: float) -> float | None:
-        """Return in how many seconds that may become true; None: it can't."""
+        """Return the seconds until `is_stale` may become true, or None if it cannot."""
         return max(0.0, self.progress + RECALL_AFTER - now) if held > self._slots else None

@@ -1,6 +1,7 @@
-"""`dibs worker --metrics`: a small HTTP server beside the supervisor's loop, on threads of its own.
+"""`dibs worker --metrics`: a small HTTP server that runs beside the supervisor's loop, on its own threads.
 
-It only reads. A request that is slow, hangs or is none costs a thread for some seconds, and the worker nothing.
+It is read-only. A slow, hanging or invalid request occupies a thread for a few seconds, and does not affect the
+worker.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ from dibs.worker.supervisor.health import Health
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds that a connection may last.
+#: The maximum duration of a connection, in seconds.
 _LONGEST = 10.0
-#: Seconds between two looks for those that last longer.
+#: Seconds between two checks for connections that exceed it.
 _LOOK = 2.0
-#: Most connections at a time.
+#: The maximum number of concurrent connections.
 _MOST = 32
 
 
 @contextmanager
 def serving(address: str, health: Health) -> Iterator[None]:
-    """Serve `/metrics`, `/healthz` and `/readyz` at that address.
+    """Serve `/metrics`, `/healthz` and `/readyz` at `address`.
 
     Raises:
-        BadOption: there is no such address here, or others listen there.
+        BadOption: the address does not exist on this machine, or is in use.
     """
     host, port = read_address(address)
     try:
@@ -54,7 +55,7 @@ def serving(address: str, health: Health) -> Iterator[None]:
         yield
     finally:
         server.end()
-        thread.join(_LOOK)  # who starts anew listens at the same address
+        thread.join(_LOOK)  # a restarted worker listens on the same address
         health.close()
 
 
@@ -76,10 +77,10 @@ class _Server(socketserver.ThreadingTCPServer):
             self._end_writer.close()
             self._end_reader.close()
             raise
-        self.socket.setblocking(False)  # who knocked may have gone before it is let in
+        self.socket.setblocking(False)  # a client may disconnect before it is accepted
 
     def serve(self) -> None:
-        """Answer until `end`; nothing wakes this while nobody asks."""
+        """Serve requests until `end` is called. An idle server never wakes up."""
         with selectors.DefaultSelector() as selector:
             selector.register(self.socket, selectors.EVENT_READ)
             selector.register(self._end_reader, selectors.EVENT_READ)
@@ -90,7 +91,7 @@ class _Server(socketserver.ThreadingTCPServer):
         self._end_reader.close()
 
     def end(self) -> None:
-        """Have `serve` end."""
+        """Make `serve` return."""
         self._end_writer.close()
 
     @property
@@ -98,8 +99,8 @@ class _Server(socketserver.ThreadingTCPServer):
         return _LOOK if self._open else None
 
     def process_request(self, request: socket.socket | tuple[bytes, socket.socket], client_address: object) -> None:
-        """Answer on a thread of its own, unless there are too many."""
-        assert isinstance(request, socket.socket)  # it is no datagram
+        """Handle a request on a new thread, unless there are too many connections."""
+        assert isinstance(request, socket.socket)  # not a datagram
         if len(self._open) >= _MOST:
             self.shutdown_request(request)
             return
@@ -107,23 +108,23 @@ class _Server(socketserver.ThreadingTCPServer):
         super().process_request(request, client_address)
 
     def shutdown_request(self, request: socket.socket | tuple[bytes, socket.socket]) -> None:
-        """End a connection."""
+        """Close a connection."""
         assert isinstance(request, socket.socket)
         self._open.pop(request, None)
         super().shutdown_request(request)
 
     def _end_long_ones(self) -> None:
-        """End connections that last too long, wherever their threads wait."""
+        """Shut down the connections that have lasted too long, wherever their threads are blocked."""
         now = time.monotonic()
         for request, since in list(self._open.items()):
             if now - since > _LONGEST:
                 try:
                     request.shutdown(socket.SHUT_RDWR)
                 except OSError:
-                    continue  # it has just ended by itself
+                    continue  # it has just closed
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Say nothing of clients that went away; anything else is a fault of ours."""
+        """Ignore clients that disconnected. Log any other error, which is a bug in dibs."""
         del request, client_address
         if not isinstance(sys.exception(), OSError):
             log.error("a request for metrics could not be answered", exc_info=sys.exception())
@@ -133,7 +134,7 @@ class _Handler(BaseHTTPRequestHandler):
     timeout = _LONGEST
 
     def do_GET(self) -> None:
-        """Answer."""
+        """Respond to a request."""
         health = cast("_Server", self.server).health
         match self.path.partition("?")[0]:
             case "/metrics":
@@ -147,7 +148,7 @@ class _Handler(BaseHTTPRequestHandler):
             case _:
                 self._answer(404, "Not found. The paths are /metrics, /healthz and /readyz.\n")
 
-    do_HEAD = do_GET  # noqa: N815 -- the base's own word
+    do_HEAD = do_GET  # noqa: N815 -- the base class requires this name
 
     def _answer(self, status: int, text: str, content_type: str = "text/plain; charset=utf-8") -> None:
         body = text.encode()
@@ -159,8 +160,8 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     def version_string(self) -> str:
-        """Name the server."""
+        """Return the value of the `Server` header."""
         return "dibs"
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- the base's own word
-        """Log nothing: a probe comes every few seconds."""
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- the base class uses this name
+        """Log nothing, because a probe arrives every few seconds."""

@@ -1,4 +1,4 @@
-"""`--reload`: a worker that starts anew when the code changes. For development."""
+"""`--reload`: restarts a worker when the code changes. For development."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ log = logging.getLogger("dibs.worker")
 
 #: Folders whose files are not the user's own code.
 _FOREIGN = {"__pycache__", "node_modules", "site-packages", "venv"}
-#: Seconds between two looks.
+#: Seconds between two scans.
 _INTERVAL = 0.5
 
 
 def run_reloading(options: WorkerOptions) -> None:
-    """Run workers one after the other until one is told to stop; an error in the app waits for the next change."""
+    """Restart the worker after each change until it is stopped. After an error in the app, wait for a change."""
     while True:
         watch = FileWatcher(Path.cwd())
         supervisor = Supervisor(options, has_changed=watch.has_changed)
         try:
             supervisor.run()
-        except (AppNotFound, BadURL, UnknownQueue) as error:  # all that a change of the code can mend
+        except (AppNotFound, BadURL, UnknownQueue) as error:  # the errors that a code change can fix
             log.error("the app can't be loaded; waiting for a change\n%s", error)
             if supervisor.is_to_restart:
                 watch.wait()
@@ -35,7 +35,7 @@ def run_reloading(options: WorkerOptions) -> None:
 
 
 class FileWatcher:
-    """Sees whether a `.py` file below a folder was changed, added or removed."""
+    """Detects whether a `.py` file under a folder was changed, added or removed."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -43,7 +43,7 @@ class FileWatcher:
         self._looked = time.monotonic()
 
     def has_changed(self) -> bool:
-        """Tell whether something changed since this was made; looks twice a second at most."""
+        """Return whether a file has changed since this watcher was created. Scan at most twice a second."""
         now = time.monotonic()
         if now - self._looked < _INTERVAL:
             return False
@@ -65,5 +65,5 @@ class FileWatcher:
                     try:
                         times[path] = Path(path).stat().st_mtime_ns
                     except FileNotFoundError:
-                        continue  # removed between the listing and the look
+                        continue  # removed between the listing and the `stat`
         return times

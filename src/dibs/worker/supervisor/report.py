@@ -1,4 +1,4 @@
-"""What a worker logs of its jobs: one event a line, a fixed sentence plus fields, never arguments."""
+"""A worker's log of its jobs: one event per line, as a fixed sentence plus fields. Arguments are never logged."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from dibs.text.logformat import TextFormatter, one_line
 
 log = logging.getLogger("dibs.worker")
 
-#: What an error begins with that was raised; others are the words of a job that asked to be set aside.
+#: The start of the error text of a raised exception. Other texts come from a job that asked to be buried.
 _TRACEBACK = "Traceback (most recent call last):\n"
 
 
 def report(delivery: Delivery, outcome: Outcome) -> None:
-    """Log an outcome that an operator wants to know of: work will be redone, or was set aside."""
+    """Log an outcome that matters to an operator: a retry, a dead letter or a cancellation."""
     if not isinstance(outcome, RetryIn | Dead | Cancelled):
         return
     message = delivery.message
@@ -42,7 +42,7 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
             log.warning(text, delay, *fields, _gist(message, error), extra=_details(message, outcome, error))
         case Dead(reason=reason, error=error):
             if reason == "bad-arguments" and error.startswith("Parameter "):
-                error = error.partition(": ")[0]  # what does not fit may be quoted behind it
+                error = error.partition(": ")[0]  # the rest may quote the invalid argument
             text = "job set aside reason=%s job=%s task=%s queue=%s attempt=%d error=%s"
             log.error(text, reason, *fields, _gist(message, error), extra=_details(message, outcome, error))
         case Cancelled():
@@ -50,7 +50,7 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
 
 
 def _details(message: Message, outcome: RetryIn | Dead, error: str) -> dict[str, str]:
-    """Return what follows a failure's line. Without a run, the error's traceback is that of an earlier attempt."""
+    """Return the extra fields of a failure's record. Without a run, the traceback is from an earlier attempt."""
     is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
     return {"failed_job": message.id, "traceback": mask(error).rstrip() if is_shown else ""}
 
@@ -83,13 +83,16 @@ def suggest_commands(app: str, url: str | None) -> None:
 
 
 def ids(deliveries: Iterable[Delivery]) -> str:
-    """Return the ids of some jobs, for a log line."""
+    """Return the ids of the jobs, for a log line."""
     return ",".join(one_line(delivery.message.id) for delivery in deliveries) or "none"
 
 
 def _gist(message: Message, error: str) -> str:
-    """Return what was raised, or the last line of what is said instead; of a private job no word but its name."""
-    has_traceback = _TRACEBACK in error  # without one a word of the job's own might pass for a name
+    """Summarize the exception, or return the last line of another error text.
+
+    For a private job, return only the exception's name.
+    """
+    has_traceback = _TRACEBACK in error  # without one, the job's own text might be mistaken for a name
     if message.is_private:
         return one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
     return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:200])

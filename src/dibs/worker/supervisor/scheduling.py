@@ -12,7 +12,7 @@ _BURST_POLL = 0.02
 
 
 class Scheduling:
-    """Polls a scheduler when it asks for that. A burst worker stops once the ticks that were due are enqueued."""
+    """Polls a scheduler when it is due. A burst worker stops once the ticks that were due are enqueued."""
 
     def __init__(self) -> None:
         self._scheduler: Scheduler | None = None

@@ -15,14 +15,14 @@ STOP_TIMEOUT = 5.0
 
 
 class Shutdown:
-    """Begins with a signal, the end of a burst or a changed file; a second signal ends the waiting for jobs."""
+    """Begins on a signal, at the end of a burst or on a changed file. A second signal ends the wait for jobs."""
 
     def __init__(self, signals: Signals, grace: float) -> None:
         self._signals = signals
         self._grace = grace
         self._deadline: float | None = None
         self._is_asked = False
-        #: Nothing new is taken on.
+        #: Whether the shutdown has begun, so that no new jobs are taken.
         self.is_begun = False
         self._is_to_restart = False
 
@@ -33,7 +33,7 @@ class Shutdown:
         self._deadline = None if grace is None else time.monotonic() + grace
 
     def heed_signals(self) -> bool:
-        """Begin if a signal has arrived, and tell whether this call began the shutdown."""
+        """Begin if a signal has arrived, and return whether this call began the shutdown."""
         if self._is_asked or not self._signals.stops:
             return False
         self._is_asked = True
@@ -62,19 +62,19 @@ class Shutdown:
         return max(0.0, self._deadline - time.monotonic())
 
     def is_there(self, *, is_idle: bool) -> bool:
-        """Tell whether the worker must exit: it is idle, the grace period is over, or a second signal came."""
+        """Return whether the worker must exit: it is idle, the grace period is over, or a second signal arrived."""
         if not self.is_begun:
             return False
         return is_idle or self._signals.stops > 1 or (self.left is not None and self.left <= 0)
 
 
 def end_executors(children: list[Child]) -> None:
-    """Let executors run their stop hooks and end; kill those that take too long."""
+    """Let executors run their stop hooks and exit. Kill those that take too long."""
     for child in children:
         if child.is_ready:
             child.stop()
         else:
-            child.kill()  # it is still importing, and nobody waits for that
+            child.kill()  # it is still importing, which is not worth waiting for
     deadline = time.monotonic() + STOP_TIMEOUT
     while children:
         children = [child for child in children if child.reap() is None]

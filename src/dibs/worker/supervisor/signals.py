@@ -1,4 +1,4 @@
-"""Signals, as something that a selector can wait for."""
+"""Turns signals into events that a selector can wait for."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ class Stopped(BaseException):
 
 
 class Signals:
-    """Keeps what is asked for by signals, and makes a descriptor readable at every signal. Use it as a context."""
+    """A context manager that records the signals' requests, and makes a descriptor readable at every signal."""
 
     def __init__(self) -> None:
-        #: How often SIGTERM or SIGINT came; SIGHUP counts once.
+        #: The number of SIGTERM and SIGINT signals received. SIGHUP counts once.
         self.stops = 0
         self._is_interrupting = False
         self._changes: list[int] = []
@@ -35,7 +35,7 @@ class Signals:
             SHRINK: signal.signal(SHRINK, self._shrink),
             CHILD_EXIT: signal.signal(CHILD_EXIT, self._ignore),
         }
-        if signal.getsignal(HANG_UP) is not signal.SIG_IGN:  # else nohup wants it to outlive its terminal
+        if signal.getsignal(HANG_UP) is not signal.SIG_IGN:  # under nohup, the worker must outlive its terminal
             self._former[HANG_UP] = signal.signal(HANG_UP, self._hang_up)
         self._former_descriptor = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
         return self
@@ -50,7 +50,7 @@ class Signals:
         self._writer.close()
 
     def fileno(self) -> int:
-        """Readable when a signal came."""
+        """Return the descriptor that is readable after a signal."""
         return self._reader.fileno()
 
     def clear(self) -> None:
@@ -58,10 +58,10 @@ class Signals:
         try:
             self._reader.recv(4096)
         except BlockingIOError:
-            return  # read already
+            return  # already read
 
     def take_changes(self) -> list[int]:
-        """Return what was asked for since the last call: 1 for an executor more, -1 for one fewer."""
+        """Return the requests since the last call: 1 to add an executor, -1 to remove one."""
         changes, self._changes = self._changes, []
         return changes
 
@@ -94,10 +94,14 @@ class Signals:
         self._interrupt()
 
     def _hang_up(self, number: int, frame: FrameType | None) -> None:
-        """Stop, but not at once when it comes again: the shell sends one, and the system another when that ends."""
+        """Request a stop.
+
+        A repeat does not force the exit: the shell sends one SIGHUP, and the system sends another when the shell
+        exits.
+        """
         del number, frame
         self.stops = max(self.stops, 1)
         self._interrupt()
 
     def _ignore(self, number: int, frame: FrameType | None) -> None:
-        """Exist: only a signal with a handler writes to the wake-up descriptor."""
+        """Do nothing. Only a signal with a handler writes to the wake-up descriptor."""

@@ -1,4 +1,4 @@
-"""Which executor runs which delivery, and which executors there are to be. Knows no broker and no process."""
+"""Decides which executor runs which delivery, and which executors are needed. It uses no broker and no process."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ Ended = tuple[Delivery, Outcome]
 
 
 class Slots:
-    """The executors' room. It only decides."""
+    """The executors' capacity. This class only makes decisions."""
 
     def __init__(self, slots: int, executors: int) -> None:
         self._slots = slots
         self._executors = executors
-        #: How many executors are to end though they have work.
+        #: How many executors must be retired even though they are busy.
         self._surplus = 0
         self._numbers = itertools.count(1)
         self.children: list[Child] = []
-        #: What the returns of a delivery make of it.
+        #: The numbers of redeliveries at which a job is blamed.
         self.returns = OF_DEATHS
         #: See `Capabilities`.
         self.has_atomic_settle = True
         self._suspects: deque[Delivery] = deque()
-        #: Until this time an executor is kept free for marked suspects that were put off.
+        #: Until this time, an executor is kept free for marked suspects that were postponed.
         self._kept_until = 0.0
 
     @property
@@ -39,7 +39,7 @@ class Slots:
         return self._slots * self._executors
 
     def resize(self, change: int) -> bool:
-        """Have one executor more or fewer; tell whether that can be."""
+        """Add or remove one executor, and return whether that is possible."""
         if self._executors + change < 1:
             return False
         self._executors += change
@@ -48,34 +48,34 @@ class Slots:
 
     @property
     def held(self) -> int:
-        """How many jobs the executors have."""
+        """How many jobs the worker holds."""
         return len(self.running)
 
     @property
     def running(self) -> list[Delivery]:
-        """All that is held: running, or waiting to run alone."""
+        """All held deliveries: those in executors, and those that wait to run alone."""
         return [delivery for child in self.children for delivery in child.running.values()] + list(self._suspects)
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is held."""
+        """Whether no job is held."""
         return not self._suspects and not any(child.running for child in self.children)
 
     @property
     def has_executor(self) -> bool:
-        """Whether any executor has imported the app and is not about to end."""
+        """Whether any executor has imported the app and is not retired."""
         return any(child.is_ready and not child.is_retired for child in self.children)
 
     @property
     def free(self) -> int:
-        """How many more deliveries there is room for. Suspects wait beside it, some of them at no cost to others."""
+        """How many more deliveries fit. Waiting suspects reduce this only beyond one executor's number of slots."""
         room = sum(child.room for child in self.children if _is_open(child))
         return max(0, room - max(0, len(self._suspects) - self._slots))
 
     def assign(self, deliveries: Iterable[Delivery]) -> list[Ended]:
-        """Start deliveries in the emptiest executors; suspects wait for one of their own.
+        """Start deliveries in the least busy executors. A suspect waits for an executor of its own.
 
-        Returns what becomes of those that are not to be run as they came.
+        Return the outcomes of the deliveries that must not run now.
         """
         ended: list[Ended] = []
         marked: list[Delivery] = []
@@ -94,7 +94,7 @@ class Slots:
         # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
         # would be blamed too. So it is requeued with them, and arrives alone.
         is_crowd = not self.has_atomic_settle and len(marked) + len(ended) > 1
-        for delivery in marked:  # last: one takes a whole executor
+        for delivery in marked:  # last, because a suspect takes a whole executor
             if is_crowd or not self._start_alone(delivery):
                 ended.append((delivery, put_off(delivery)))
                 self._kept_until = time.monotonic() + KEPT_FREE
@@ -102,7 +102,7 @@ class Slots:
         return ended
 
     def _start_alone(self, delivery: Delivery) -> bool:
-        """Start a marked suspect in an executor that has nothing else, if there is one and no other one is here."""
+        """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
         if any(held.message.is_suspect for held in self.running):
             return False
         empty = [child for child in self.children if child.is_ready and not child.is_retired and not child.running]
@@ -114,21 +114,21 @@ class Slots:
         return True
 
     def finish(self, child: Child, number: int) -> Delivery:
-        """Return the delivery of a run that ended; its slot is free."""
+        """Free the slot of a finished run, and return its delivery."""
         delivery = child.finish(number)
         if self._suspects or child.is_quarantine:
             self.start_suspects()
         return delivery
 
     def bury(self, child: Child, death: ExecutorExit) -> list[Ended]:
-        """Take a dead executor out; return what came of the jobs that it ran, as far as that is known.
+        """Remove a dead executor, and return the outcomes of its jobs as far as they are known.
 
-        One that was alone has killed it. With several, all are suspect: each of them then runs alone. What was to be
-        cancelled is over in any case.
+        A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A job with a
+        cancel request is always cancelled.
         """
         self.children.remove(child)
         held = child.take_all()
-        if child.verdicts is not None:  # killed for some of them: the others are innocent
+        if child.verdicts is not None:  # it was killed because of some jobs; the others are innocent
             return [(delivery, child.verdicts.get(number, Released())) for number, delivery in held.items()]
         cancelled = {number: delivery for number, delivery in held.items() if number in child.cancelled}
         ended: list[Ended] = [(delivery, Cancelled(child.run_of(number))) for number, delivery in cancelled.items()]
@@ -140,20 +140,20 @@ class Slots:
         return ended
 
     def take_suspects(self, receipts: Collection[object]) -> list[Delivery]:
-        """Return those with these receipts that wait to run alone, and hold them no longer."""
+        """Remove and return the waiting suspects that have these receipts."""
         taken = [delivery for delivery in self._suspects if delivery.receipt in receipts]
         for delivery in taken:
             self._suspects.remove(delivery)
         return taken
 
     def release_suspects(self) -> list[Delivery]:
-        """Return those that wait to run alone, and hold them no longer."""
+        """Remove and return all waiting suspects."""
         released = list(self._suspects)
         self._suspects.clear()
         return released
 
     def clear(self) -> list[Delivery]:
-        """Return all that is held, and hold it no longer."""
+        """Remove and return all held deliveries."""
         held = self.running
         self._suspects.clear()
         for child in self.children:
@@ -162,10 +162,10 @@ class Slots:
 
     @property
     def lacks_executors(self) -> bool:
-        """Whether one more is to be started.
+        """Whether another executor must be started.
 
-        That is so while there are too few, while one is worn and none is there yet to take its place, and while a
-        suspect waits and all executors are busy, perhaps for hours.
+        This is true while there are too few, while a worn executor has no replacement yet, and while a suspect waits
+        and all executors are busy, which may last for hours.
         """
         present = [child for child in self.children if not child.is_retired and not child.is_quarantine]
         if len(present) < self._executors or self.lacks_quarantine:
@@ -174,14 +174,14 @@ class Slots:
 
     @property
     def lacks_quarantine(self) -> bool:
-        """Whether an executor is to be started for a suspect."""
+        """Whether an executor must be started for a suspect."""
         kept = [child for child in self.children if child.is_quarantine and not child.is_retired]
         empty = sum(not child.running for child in kept)
         wanted = max(len(self._suspects), int(time.monotonic() < self._kept_until))
         return wanted > empty and len(kept) < self._executors
 
     def start_suspects(self) -> None:
-        """Start suspects, each alone: in executors that are kept for them, or in empty ones, which then are."""
+        """Start each suspect alone: in a quarantine executor, or in an empty one, which then becomes one."""
         for child in [child for child in self.children if child.is_quarantine and not child.running]:
             if child.is_retired or (not self._suspects and time.monotonic() >= self._kept_until):
                 child.set_quarantine(is_on=False)
@@ -197,9 +197,9 @@ class Slots:
             empty.start(next(self._numbers), self._suspects.popleft())
 
     def retire(self) -> list[Child]:
-        """Choose the executors that are more than there are to be: worn ones first, then such as have no work.
+        """Retire and return the surplus executors: worn ones first, then idle ones.
 
-        Others wait until they have none, unless there are to be fewer: then those go that have the least.
+        Busy executors stay until they are idle. But if the worker was resized down, the least busy ones are retired.
         """
         ready = [child for child in self.children if _is_open(child)]
         surplus = len(ready) - self._executors

@@ -20,7 +20,7 @@ from dibs.worker.supervisor.slots import Slots
 #: Seconds between two snapshots, and between a change and its snapshot. Without the second delay, a slot would look
 #: free between two jobs.
 _INTERVAL, _SETTLED = 1.0, 0.05
-#: Most jobs of an executor that are shown one by one.
+#: The maximum number of jobs per executor that a snapshot lists.
 _MOST_RUNNING = 100
 #: The kinds of outcomes that are counted, as the snapshot names them.
 _KINDS: dict[str, type[Outcome]] = {"done": Done, "retry": RetryIn, "dead": Dead, "cancelled": Cancelled}
@@ -37,11 +37,11 @@ class SnapshotPublisher:
         self._started = now_ms()
         self._host = socket.gethostname()
         self._shown = -math.inf
-        #: When the next one is due; None: nothing has changed since the last one, as far as was looked.
+        #: When the next snapshot is due. None if no change has been noticed since the last one.
         self._due: float | None = -math.inf
-        #: The last one.
+        #: The last snapshot.
         self.last: WorkerInfo | None = None
-        #: Something has changed since the last one.
+        #: Whether anything has changed since the last snapshot.
         self.is_stale = True
 
     def hurry(self) -> None:

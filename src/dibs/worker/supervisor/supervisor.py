@@ -1,7 +1,7 @@
 """The supervisor: one thread that owns the broker connection, the slots and the signals.
 
-It never imports or runs user code, so no task can starve its heartbeat, block its outcomes, leak its memory or
-crash it. Each turn it waits for news, records outcomes, receives for the free slots and hands out.
+It never imports or runs user code, so no task can starve its heartbeat, block its outcomes, leak its memory or crash
+it. In each turn it waits for events, stores outcomes, receives jobs for the free slots and dispatches them.
 """
 
 from __future__ import annotations
@@ -54,18 +54,18 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("dibs.worker")
 
-#: Seconds between an executor's last word and its death, before it is helped.
+#: Seconds that an executor has to exit after closing its socket, before it is killed.
 _SILENT_TIMEOUT = 2.0
-#: Seconds of silence after which a burst worker asks whether anything is still on its way.
+#: Seconds of inactivity after which a burst worker checks whether any job is still to come.
 _BURST_SILENCE = 0.2
-#: Seconds that a turn waits at the most. A selector knows no more than 24 days, a job's time limit does.
+#: The longest wait of a turn, in seconds. A selector accepts at most 24 days, but a job's time limit can be longer.
 _LONGEST_WAIT = 3600.0
 #: A worker without any executor exits after this many failed attempts to start one.
 _MOST_FAILED_STARTS = 5
 
 
 class Supervisor:
-    """One life of a worker: from its first executor's start to its last one's end."""
+    """One lifetime of a worker, from the start of its first executor to the exit of its last."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Supervisor:
         on_ready: Callable[[Ready], None] | None = None,
     ) -> None:
         self._options = options
-        #: Asked twice a second: whether the worker is to end so that it can start anew (`--reload`).
+        #: Polled twice a second. Returns whether the worker must restart (`--reload`).
         self._has_changed = has_changed
         #: Each is called once, before and after connecting. A `DibsError` from it fails the start.
         self._report_import = on_import
@@ -88,14 +88,14 @@ class Supervisor:
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
-        #: Executors that are about to end by themselves, with the time at which they are killed should they not.
+        #: Executors that are expected to exit, each with the deadline at which it is killed.
         self._leaving: dict[Child, float] = {}
-        #: Receipts of what the executors were told to be lost.
+        #: The lost receipts that the executors have been notified of.
         self._lost: frozenset[object] = frozenset()
-        #: While executors die with nothing to do: the others go on.
+        #: Delays new executors while executors die without a job. The others keep working.
         self._spawn_pause = RetryPause()
         self._failed_starts = 0
-        #: What new executors connect to. The first executor fixes the location of an SQLite file.
+        #: The URL for new executors. The first executor pins the location of an SQLite file.
         self._url = options.url
         self._activity = Activity() if options.is_verbose else None
         self._warnings: set[Warned] = set()
@@ -103,7 +103,7 @@ class Supervisor:
         self._shutdown = Shutdown(self._signals, options.grace)
         self._failure: Exception | None = None
         self._quiet_since = time.monotonic()
-        #: Who asks it is told through this; None: nobody may.
+        #: The state that the metrics server reports. None without `--metrics`.
         self._health: Health | None = None
         self._serving: AbstractContextManager[None] = nullcontext()
         self._listening = ExitStack()
@@ -114,14 +114,14 @@ class Supervisor:
             self._serving = probes.serving(options.metrics, self._health)
 
     def run(self) -> None:
-        """Work until told to stop, or in a burst until nothing is ready.
+        """Run until the worker is stopped or, with `--burst`, until no job is ready.
 
         Raises:
-            AppNotFound: the app can't be imported. What to show is its text.
-            UnknownQueue: `-q` names a queue that the app does not.
-            BadURL: the app's broker can't be shared with other processes.
-            BrokerError: the broker can't be used.
-            BadOption: nothing can listen where metrics are to be served.
+            AppNotFound: the app cannot be imported. The message has the details for the user.
+            UnknownQueue: `-q` names a queue that the app does not declare.
+            BadURL: the app's broker cannot be shared with other processes.
+            BrokerError: the broker cannot be used.
+            BadOption: the metrics address cannot be bound.
         """
         with self._signals as signals, self._listening:
             self._listening.enter_context(self._serving)
@@ -141,7 +141,7 @@ class Supervisor:
 
     @property
     def is_to_restart(self) -> bool:
-        """Whether it ended so that it starts anew."""
+        """Whether the worker stopped in order to restart."""
         return self._shutdown.is_to_restart
 
     # A turn
@@ -150,13 +150,13 @@ class Supervisor:
         has_signal = False
         news = self._selector.select(self._timeout())
         if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
-            self._hand_out()  # an idle worker was woken for one: all else can wait for so long
+            self._hand_out()  # an idle worker was woken for a job, so start it before anything else
         for key, events in news:
             if key.data is None:
                 has_signal = True
             elif isinstance(key.data, Child):
                 self._on_child(key.data, events)
-        if has_signal:  # last: it closes the sockets of the dead, whom this turn's news may name
+        if has_signal:  # last, because it closes the sockets of dead executors, which this turn's events may name
             self._signals.clear()
             self._snapshots.is_stale = True
             self._resize()
@@ -166,12 +166,12 @@ class Supervisor:
         self._client.record()
         self._hand_out()
         self._look_at_the_clock()
-        self._client.record()  # what was just taken back: nothing may wake the next turn for long
+        self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
 
     def _timeout(self) -> float | None:
-        """Return how long this turn may wait for news."""
+        """Return how long this turn may wait for events."""
         now = time.monotonic()
         children = self._slots.children
         waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
@@ -200,7 +200,7 @@ class Supervisor:
             self._snapshots.is_stale = True
             self._read(child)
             if child.is_silent:
-                # It ends, and SIGCHLD follows; or its task closed descriptors that were not its own.
+                # Either it is exiting and SIGCHLD follows, or a task closed descriptors that it does not own.
                 self._selector.unregister(child)
                 self._leaving[child] = time.monotonic() + _SILENT_TIMEOUT
 
@@ -214,7 +214,7 @@ class Supervisor:
         except msgspec.DecodeError as error:
             log.error("executor killed: invalid message pid=%d error=%s", child.pid, error)
             child.kill()
-        if child.advance() and child.started >= self._spawn_pause.began:  # that older ones go on proves nothing
+        if child.advance() and child.started >= self._spawn_pause.began:  # older executors prove nothing
             self._spawn_pause.reset()
 
     def _on_frame(self, child: Child, frame: Frame) -> None:
@@ -280,7 +280,7 @@ class Supervisor:
             log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
 
     def _on_overdue(self, child: Child, number: int) -> None:
-        """Give an executor in which a run ignores its time limit nothing more; others end there in peace."""
+        """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
         if number in child.limited:
             child.mark_overdue(number)
             self._recall(child)
@@ -310,12 +310,12 @@ class Supervisor:
             self._report_ready(ready)
 
     def _hand_out(self) -> None:
-        """Receive for the free slots and start what came."""
+        """Receive jobs for the free slots, and start them."""
         deliveries = self._canceller.sift(self._client.receive(0 if self._shutdown.is_begun else self._slots.free))
         if ended := self._slots.assign(deliveries):
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
-            self._client.record()  # before anything that was assigned is started: it may end this worker
+            self._client.record()  # before any assigned job starts, because it may kill this worker
         if deliveries:
             self._snapshots.is_stale = True
         if deliveries or not self._slots.is_idle:
@@ -326,16 +326,16 @@ class Supervisor:
                 child.tell_lost(self._lost)
             self._flush(child)
         if deliveries and self._options.max_jobs is not None:
-            self._replace()  # an executor may have got its last job
+            self._replace()  # an executor may have received its last job
 
     def _recall(self, child: Child) -> None:
-        """Take back what an executor has not started, for others to do."""
+        """Requeue the jobs that an executor has not started."""
         self._client.release(child.recall())
 
     # Executors
 
     def _replace(self) -> None:
-        """Start executors for those that are gone or worn, and for suspects; end those that are too many."""
+        """Start executors to replace dead or worn ones, and for suspects. Stop the surplus ones."""
         self._slots.start_suspects()
         if self._shutdown.is_begun:
             return
@@ -349,7 +349,7 @@ class Supervisor:
                 self._leaving.setdefault(child, time.monotonic() + STOP_TIMEOUT)
 
     def _resize(self) -> None:
-        """Have as many executors as signals asked for."""
+        """Add or remove executors as signals requested."""
         for change in self._signals.take_changes():
             if self._slots.resize(change):
                 log.info("slots changed slots=%d", self._slots.total)
@@ -388,7 +388,7 @@ class Supervisor:
         self._selector.modify(child, events, child)
 
     def _reap(self) -> None:
-        """See which executors died, and what becomes of their jobs."""
+        """Reap the dead executors, and decide the outcomes of their jobs."""
         for child in list(self._slots.children):
             if (death := child.reap()) is not None:
                 self._bury(child, death)
@@ -399,7 +399,7 @@ class Supervisor:
         if child in self._selector.get_map():
             self._selector.unregister(child)
         self._leaving.pop(child, None)
-        self._recall(child)  # what it never started is nobody's fault
+        self._recall(child)  # jobs that it never started are not to blame
         child.close()
         held = list(child.running.values())
         for number in child.running:
@@ -445,7 +445,7 @@ class Supervisor:
                 )
             )
 
-    # The clock and the end
+    # Timers and shutdown
 
     def _look_at_the_clock(self) -> None:
         now = time.monotonic()
@@ -483,17 +483,17 @@ class Supervisor:
                 self._shutdown.begin(grace=None)
 
     def _hand_back_unstarted(self) -> None:
-        """Give to others what no executor has started (P5)."""
+        """Requeue the jobs that no executor has started (guarantee P5, fair dispatch)."""
         for child in self._slots.children:
             self._recall(child)
         self._client.release(self._slots.release_suspects())
 
     def _fail(self, error: Exception) -> None:
         self._failure = self._failure or error
-        self._shutdown.begin(grace=0.0, is_to_restart=True)  # as the change of a file may mend it
+        self._shutdown.begin(grace=0.0, is_to_restart=True)  # a change to a file may fix the error
 
     def _clean_up(self) -> None:
-        """Kill what still runs, hand its jobs back at no cost, and let the idle executors end in order."""
+        """Kill the busy executors, requeue their jobs without using an attempt, and stop the idle ones gracefully."""
         busy = [child for child in self._slots.children if child.running]
         for child in busy:
             child.kill()

@@ -1,7 +1,7 @@
 """Writing to a terminal from the background.
 
 With `stty tostop`, the kernel answers such a write with SIGTTOU, unless the signal is blocked. The supervisor handles
-SIGTTOU as "one executor fewer", so Python would retry the write for ever.
+SIGTTOU as "one executor fewer", so Python would retry the write forever.
 """
 
 from __future__ import annotations

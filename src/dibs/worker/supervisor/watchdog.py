@@ -34,12 +34,12 @@ class Watchdog:
 
     @staticmethod
     def begin(child: Child, began: TimerStarted) -> None:
-        """Note that a run with a time limit has begun."""
+        """Record that a run with a time limit has begun."""
         child.start_timer(began, time.monotonic() + began.timeout + INTERRUPT_TIMEOUT + _SILENCE)
 
     @staticmethod
     def condemn(child: Child, now: float) -> bool:
-        """Kill an executor if necessary, and tell whether it was killed.
+        """Kill an executor if necessary, and return whether it was killed.
 
         That happens if all its jobs ignore their time limits, if one blocks it beyond its limit, or if one ignores
         a cancellation. Its other jobs are requeued without losing an attempt.
