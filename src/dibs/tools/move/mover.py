@@ -47,7 +47,7 @@ class Mover:
             UsageError: one of the brokers exists only inside one process.
         """
         for broker in (origin, target):
-            if not isinstance(broker, Movable):
+            if not (broker.capabilities.is_shared and isinstance(broker, Movable)):
                 raise UsageError(f"{broker.location} exists only inside one process, so there is nothing to move.")
         self._origin, self._target = origin, target
         self._types = types
