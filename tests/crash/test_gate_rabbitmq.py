@@ -118,12 +118,12 @@ def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     broker.send([limited(), waiting])
     consumer = broker.consume(["q"], limit=2)
     (running,) = receive(consumer, 1)
-    holdings = consumer._participant.reporter.holdings
-    inbox, term = holdings.inbox, holdings.seen[0]
+    worker_state = consumer._participant.reporter.worker_state
+    inbox, term = worker_state.inbox, worker_state.seen[0]
 
     with world.channel() as channel:
         channel.queue_delete(world.stored(f"dibs.gate.{queue}"))
-    until(lambda: holdings.seen[0] > (term if holdings.inbox == inbox else 0))  # a reconnect resets the term
+    until(lambda: worker_state.seen[0] > (term if worker_state.inbox == inbox else 0))  # a reconnect resets the term
     world.open().send([later := limited()])
 
     assert receive_nothing(consumer)
@@ -244,7 +244,7 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
 def test_the_result_of_a_skipping_job_is_stored_without_an_owner(shop, monkeypatch, is_closing):
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600 if is_closing else 0.01)
     shop.start(running := shop.skipping.enqueue(7))
-    shop.consumer._participant._coordinator.close()
+    shop.consumer._participant._leader.close()
 
     shop.end(running, Done(b"1"))
     if is_closing:
@@ -262,7 +262,7 @@ def test_a_busy_server_that_counts_no_owner_is_asked_again(shop, monkeypatch):
         await asyncio.sleep(0.3 * bool(counts))
         return counts.pop() if counts else (0, 1)
 
-    monkeypatch.setattr(shop.app.broker.gate._asker._probe, "depth", depth)
+    monkeypatch.setattr(shop.app.broker.gate._rpc_client._probe, "depth", depth)
 
     assert shop.counts("api") == (0, 1, 0)
 

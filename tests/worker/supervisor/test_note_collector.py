@@ -45,12 +45,12 @@ def line() -> FakeLine:
 
 
 def surround(
-    line: FakeLine, *, number: int = 1, teller: ProgressSender | None = None
+    line: FakeLine, *, number: int = 1, sender: ProgressSender | None = None
 ) -> tuple[ExecutorWatch, CurrentJob]:
     """Return what surrounds a run, and what its task sees."""
     message = Message(body=b"", queue="q", id="1")
-    teller = teller or ProgressSender(cast("SupervisorLine", line), Alarms())
-    watch = ExecutorWatch(cast("SupervisorLine", line), teller, number, message)
+    sender = sender or ProgressSender(cast("SupervisorLine", line), Alarms())
+    watch = ExecutorWatch(cast("SupervisorLine", line), sender, number, message)
     return watch, CurrentJob(message, watch)
 
 
@@ -81,8 +81,8 @@ def test_the_last_word_is_told_while_the_run_goes_on(line: FakeLine) -> None:
 
 
 def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLine) -> None:
-    teller = ProgressSender(cast("SupervisorLine", line), Alarms())
-    made = [surround(line, number=number, teller=teller) for number in range(4)]
+    sender = ProgressSender(cast("SupervisorLine", line), Alarms())
+    made = [surround(line, number=number, sender=sender) for number in range(4)]
 
     def speak(job: CurrentJob) -> None:
         for count in range(2001):
@@ -123,10 +123,10 @@ def test_a_run_that_says_nothing_costs_no_thread_and_no_frame(line: FakeLine) ->
 
 
 def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: FakeLine) -> None:
-    teller = ProgressSender(cast("SupervisorLine", line), Alarms())
-    watch, job = surround(line, teller=teller)
+    sender = ProgressSender(cast("SupervisorLine", line), Alarms())
+    watch, job = surround(line, sender=sender)
 
-    with teller.opening:  # as another thread may hold it at that moment
+    with sender.opening:  # as another thread may hold it at that moment
         pid = os.fork()
     if pid == 0:
         job.progress(1)

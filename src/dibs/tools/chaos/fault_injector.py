@@ -32,8 +32,8 @@ class Strike(msgspec.Struct, frozen=True):
 class FaultInjector:
     """Injects faults. It prefers processes that are running a job, where a fault matters."""
 
-    def __init__(self, crew: Processes, server: Server, account: Account) -> None:
-        self._crew = crew
+    def __init__(self, fleet: Processes, server: Server, account: Account) -> None:
+        self._fleet = fleet
         self._server = server
         self._account = account
         self.strikes: list[Strike] = []
@@ -50,22 +50,22 @@ class FaultInjector:
             self.strikes.append(made)
 
     def _make(self, fault: Fault) -> Strike | None:
-        crew = self._crew
+        fleet = self._fleet
         match fault.kind:
             case "executor":
                 return self._kill_executor(fault)
             case "everybody":
-                pids = [pid for worker in crew.workers for pid in crew.executors(worker)]
+                pids = [pid for worker in fleet.workers for pid in fleet.executors(worker)]
                 struck = Strike("everybody", time.monotonic(), frozenset(pids))
-                for post in (*crew.workers, *crew.producers):
-                    crew.kill(post, pause=fault.pause)
+                for post in (*fleet.workers, *fleet.producers):
+                    fleet.kill(post, pause=fault.pause)
                 return struck
             case "producer":
-                producer = _pick(fault, crew.producers)
+                producer = _pick(fault, fleet.producers)
                 if producer is None:
                     return None
                 struck = Strike("producer", time.monotonic())
-                crew.kill(producer, pause=fault.pause)
+                fleet.kill(producer, pause=fault.pause)
                 return struck
             case "broker":
                 if self._server.is_down:
@@ -73,45 +73,45 @@ class FaultInjector:
                 self._server.kill(pause=fault.pause)
                 return Strike("broker", time.monotonic())
             case _:
-                owner = crew.find_owner() if fault.kind == "owner" else None
+                owner = fleet.find_owner() if fault.kind == "owner" else None
                 if fault.kind == "owner" and owner is None:  # on SQLite, or during an election
                     fault = msgspec.structs.replace(fault, kind="supervisor")
                 worker = owner or self._choose_worker(fault)
                 return None if worker is None else self._hit(fault, worker)
 
     def _kill_executor(self, fault: Fault) -> Strike | None:
-        crew = self._crew
+        fleet = self._fleet
         # If a worker's first executor dies while importing the app, the worker considers the app broken and exits.
         # That is not a fault of the queue, so only executors that have finished starting are killed.
-        there = {pid: worker for worker in crew.workers for pid in crew.executors(worker)}
+        there = {pid: worker for worker in fleet.workers for pid in fleet.executors(worker)}
         pids = {pid: worker for pid, worker in there.items() if pid in self._account.came_up}
         pid = _pick(fault, sorted(self._account.busy(pids)) or sorted(pids))
         if pid is None:
             return None
         struck = Strike("executor", time.monotonic(), frozenset({pid}))
-        crew.kill_executors(pids[pid], [pid])
+        fleet.kill_executors(pids[pid], [pid])
         return struck
 
     def _hit(self, fault: Fault, worker: Post) -> Strike | None:
-        crew = self._crew
-        pids = crew.executors(worker)
+        fleet = self._fleet
+        pids = fleet.executors(worker)
         now = time.monotonic()
         match fault.kind:
             case "freeze":
-                crew.freeze(worker, until=now + fault.pause)
+                fleet.freeze(worker, until=now + fault.pause)
                 return Strike("freeze", now, until=now + fault.pause)
             case "stop":
-                crew.stop(worker)
+                fleet.stop(worker)
                 return Strike("stop", now)
             case "session":
-                crew.kill_executors(worker, pids)
-        crew.kill(worker, pause=fault.pause)
+                fleet.kill_executors(worker, pids)
+        fleet.kill(worker, pause=fault.pause)
         return Strike(fault.kind, now, frozenset(pids))
 
     def _choose_worker(self, fault: Fault) -> Post | None:
-        crew = self._crew
-        awake = [worker for worker in crew.workers if not crew.is_frozen(worker)]
-        busy = [worker for worker in awake if self._account.busy(crew.executors(worker))]
+        fleet = self._fleet
+        awake = [worker for worker in fleet.workers if not fleet.is_frozen(worker)]
+        busy = [worker for worker in awake if self._account.busy(fleet.executors(worker))]
         return _pick(fault, busy or awake)
 
 

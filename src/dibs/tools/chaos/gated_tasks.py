@@ -8,7 +8,7 @@ from typing import Any
 from dibs.limit import Limit
 from dibs.task import AnyTask
 from dibs.tools.chaos.plan import LIMIT, PlannedJob
-from dibs.tools.chaos.tasks import ASYNC, PEN, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, work
+from dibs.tools.chaos.tasks import ASYNC, EVENTS, PLAIN, PULSE, SOON, app, awork, call_of, plain_app, work
 
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
 
@@ -22,7 +22,7 @@ def _limited(key: int, order: PlannedJob) -> None:
 def _unique(key: int, unique_key: int, seconds: float) -> None:
     del key
     work(seconds)
-    PEN.write("free", f"unique key {unique_key}")
+    EVENTS.write("free", f"unique key {unique_key}")
 
 
 for _app in (plain_app, app):
@@ -40,11 +40,11 @@ async def alimited(key: int, seconds: float) -> None:
 @app.task(queue=ASYNC, limit=_PER_KEY)
 async def fill(key: int, place: int) -> None:
     """Wait until as many jobs of this key have started as its limit allows."""
-    marks = [PEN.directory.parent / f"fill-{key}-{each}" for each in range(LIMIT)]
+    marks = [EVENTS.directory.parent / f"fill-{key}-{each}" for each in range(LIMIT)]
     marks[place].touch()
     while not all(mark.exists() for mark in marks):
         await asyncio.sleep(PULSE)
-    PEN.write("free", f"key {key}")
+    EVENTS.write("free", f"key {key}")
 
 
 def gated_call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:

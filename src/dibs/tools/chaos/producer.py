@@ -16,7 +16,7 @@ import msgspec
 from dibs.errors import BrokerError, HandoverUncertain
 from dibs.tools.chaos.gated_tasks import gated_call_of
 from dibs.tools.chaos.plan import Plan, PlannedBatch, job_id
-from dibs.tools.chaos.tasks import PEN, app, call_of
+from dibs.tools.chaos.tasks import EVENTS, app, call_of
 from dibs.tools.harness.event_log import Evidence
 
 _log = logging.getLogger("dibs.tools.chaos")
@@ -42,13 +42,13 @@ class Brief(msgspec.Struct, frozen=True):
 
 def produce(brief: Brief) -> None:
     """Enqueue the batches that no predecessor of this producer has attempted."""
-    asked = {event.job for event in Evidence(PEN.directory).news() if event.kind == "ask"}
-    for handover in brief.plan.handovers(PEN.number):
-        key = f"{brief.run}.{PEN.number}.{handover.number}"
+    asked = {event.job for event in Evidence(EVENTS.directory).news() if event.kind == "ask"}
+    for handover in brief.plan.handovers(EVENTS.number):
+        key = f"{brief.run}.{EVENTS.number}.{handover.number}"
         if key in asked:
             continue
         time.sleep(max(0.0, brief.begin + handover.at - time.monotonic()))
-        PEN.write("ask", key)
+        EVENTS.write("ask", key)
         for attempt in itertools.count():
             if _hand_over(brief, handover, attempt):
                 break
@@ -58,11 +58,11 @@ def produce(brief: Brief) -> None:
 def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
     """Try once to enqueue a batch. Return True if the jobs are or may be stored."""
     calls = []
-    ids = [job_id(brief.run, PEN.number, handover, index, attempt) for index in range(len(handover.orders))]
+    ids = [job_id(brief.run, EVENTS.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
         task, args = gated_call_of(order) if brief.plan.limits == "enforced" else call_of(order)
         if order.unique_key is not None:
-            PEN.write("call", name)  # its run may start before `enqueue` returns
+            EVENTS.write("call", name)  # its run may start before `enqueue` returns
         calls.append((task.using(id=name, delay=order.delay), args))
     try:
         if len(calls) == 1:
@@ -72,14 +72,14 @@ def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
             app.enqueue_many([task.prepare(*args) for task, args in calls])
     except HandoverUncertain as error:
         _log.warning("in doubt: %s", error)
-        PEN.write("uncertain", *error.ids)
+        EVENTS.write("uncertain", *error.ids)
         ids = [name for name in ids if name not in error.ids]
     except BrokerError as error:  # by the contract, every other error means that nothing was stored
         _log.warning("refused: %s", error)
-        PEN.write("refused", *ids)
+        EVENTS.write("refused", *ids)
         return False
     if ids:
-        PEN.write("told", *ids)
+        EVENTS.write("told", *ids)
     return True
 
 

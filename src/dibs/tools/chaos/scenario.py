@@ -106,8 +106,8 @@ def run_chaos(options: ChaosOptions) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        crew = Processes(directory, evidence, url, has_limits=options.plan.limits is not None)
-        trial = _Trial(options, directory, crew, Evidence(evidence), interruption)
+        fleet = Processes(directory, evidence, url, has_limits=options.plan.limits is not None)
+        trial = _Trial(options, directory, fleet, Evidence(evidence), interruption)
         stack.callback(trial.leave)
         return trial.run()
 
@@ -116,12 +116,12 @@ class _Trial:
     """One run."""
 
     def __init__(
-        self, options: ChaosOptions, directory: Path, crew: Processes, evidence: Evidence, interruption: Interruption
+        self, options: ChaosOptions, directory: Path, fleet: Processes, evidence: Evidence, interruption: Interruption
     ) -> None:
         self._options = options
         self._plan = options.plan
         self._directory = directory
-        self._crew = crew
+        self._fleet = fleet
         self._evidence = evidence
         self._interruption = interruption
         self._screen = Screen(sys.stderr if options.is_json else sys.stdout)
@@ -132,7 +132,7 @@ class _Trial:
         self._has_all_ticks = False
         self._orders = orders_by_id(self._plan, self._run)
         self._probes = Probes(self._account, self._orders.values())
-        self._wrecker = FaultInjector(crew, self._server, self._account)
+        self._injector = FaultInjector(fleet, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
         #: The reason of each dead letter, by its id, at the last count.
@@ -155,7 +155,7 @@ class _Trial:
             self._finish()
         except Aborted:
             self._say("Interrupted: stopping all processes. Unfinished jobs do not count as lost.")
-            self._crew.end()
+            self._fleet.end()
             self._server.mend()
             self._count()
             return self._close(is_whole=False)
@@ -169,7 +169,7 @@ class _Trial:
             stack.callback(app.close)
             stack.callback(self._ticks.close)
             stack.callback(self._server.mend)
-            stack.callback(self._crew.kill_all)
+            stack.callback(self._fleet.kill_all)
 
     # Phases
 
@@ -217,22 +217,22 @@ class _Trial:
         ):
             task, args = gated_call_of(order)
             task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
-        self._crew.start_workers()
+        self._fleet.start_workers()
         deadline = time.monotonic() + _START_TIMEOUT
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
             self._look()
-            if self._crew.surprises or time.monotonic() > deadline:
-                said = next((one.said for one in self._crew.surprises), "no output")
+            if self._fleet.unexpected_exits or time.monotonic() > deadline:
+                said = next((one.said for one in self._fleet.unexpected_exits), "no output")
                 raise BrokerError(f"The workers ran no job within {_START_TIMEOUT:.0f} s: {said}")
         self._begin = time.monotonic()
-        self._crew.start_producers(Brief(self._plan, self._run, self._begin))
+        self._fleet.start_producers(Brief(self._plan, self._run, self._begin))
 
     def _make_faults(self) -> None:
         pace = FaultThrottle(self._account, self._orders)
         for fault in self._plan.faults():
             self._look_until(self._begin + fault.at)
-            if not self._plan.limits or fault.kind == "broker" or pace.admit(self._crew.count_ready(self._account)):
-                self._wrecker.strike(fault)
+            if not self._plan.limits or fault.kind == "broker" or pace.admit(self._fleet.count_ready(self._account)):
+                self._injector.strike(fault)
         self._look_until(self._begin + self._plan.seconds)
 
     def _finish(self) -> None:
@@ -246,11 +246,11 @@ class _Trial:
         for restart in range(1 + _RESTARTS):
             if restart:
                 self._say(f"Starting the workers again for messages that appeared late: {self._left}.")
-                self._crew.start_workers()
+                self._fleet.start_workers()
                 self._look_until(time.monotonic() + _SHORTEST_RESTART)
             is_drained = self._drain()
             self._say("Stopping all processes.")
-            self._crew.end()
+            self._fleet.end()
             self._server.mend()
             if not self._plan.limits:  # without a worker, RabbitMQ's count of limited jobs is an estimate
                 self._count()
@@ -271,7 +271,7 @@ class _Trial:
         return True
 
     def _is_drained(self) -> bool:
-        if self._crew.is_producing or self._crew.is_busy(self._account):
+        if self._fleet.is_producing or self._fleet.is_busy(self._account):
             return False
         if time.monotonic() - self._counted >= _COUNT_EVERY:
             self._has_all_ticks = self._ticks.collect()
@@ -280,7 +280,7 @@ class _Trial:
             return False
         if self._plan.limits is None:
             return True
-        check = LimitCheck(self._account, self._orders, self._wrecker.strikes, self._server.outages)
+        check = LimitCheck(self._account, self._orders, self._injector.strikes, self._server.outages)
         return not check.open_calls(self._dead) and self._probes.run()
 
     def _close(self, *, is_whole: bool) -> int:
@@ -299,9 +299,9 @@ class _Trial:
                 server=self._name,
                 dead=self._dead,
                 left=self._left,
-                strikes=self._wrecker.strikes,
+                strikes=self._injector.strikes,
                 outages=self._server.outages,
-                surprises=self._crew.surprises,
+                unexpected_exits=self._fleet.unexpected_exits,
                 is_whole=is_whole,
                 ticks=self._ticks.report(self._server.outages) if is_whole else TickReport(),
             ),
@@ -323,7 +323,7 @@ class _Trial:
         """Read new events, restart processes, show the progress, and sleep briefly."""
         self._interruption.check()
         self._account.add(self._evidence.news())
-        self._crew.tend()
+        self._fleet.tend()
         self._server.tend(self._account.last_told)
         self._show_progress()
         time.sleep(_LOOK_EVERY)
@@ -364,7 +364,7 @@ class _Trial:
         self._screen.line(("  · " if self._screen.has_drawing else "  - ", "2"), text)
 
     def _progress(self) -> str:
-        account, killed = self._account, self._wrecker.counts
+        account, killed = self._account, self._injector.counts
         done = len(account.done & account.told.keys())
         broker = f", broker {killed['broker']}" if "broker" in killed else ""
         return (

@@ -37,14 +37,14 @@ PULSE = 0.05
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
 #: This app has none, so its executors run one job at a time on the main thread, or several on threads.
 plain_app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
-PEN = EventWriter.from_environment()
+EVENTS = EventWriter.from_environment()
 
 
 @app.on_start
 @plain_app.on_start
 def get_ready() -> None:
     """Record that an executor is about to receive jobs."""
-    PEN.write("ready")
+    EVENTS.write("ready")
 
 
 def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
@@ -94,7 +94,7 @@ def killer(how: str) -> None:
     """Kill the executor, once."""
     with _recorded():
         try:
-            (PEN.directory.parent / f"killed-{current_job().id}").mkdir()
+            (EVENTS.directory.parent / f"killed-{current_job().id}").mkdir()
         except FileExistsError:
             return
         _die(how)
@@ -128,13 +128,13 @@ def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
 def _recorded() -> Iterator[str]:
     """Record a run's start and end, and yield its id. A killed run has no end."""
     job, run = current_job().id, new_id()
-    PEN.write("start", job, run=run)
+    EVENTS.write("start", job, run=run)
     try:
         yield run
     except BaseException:
-        PEN.write("fail", job, run=run)
+        EVENTS.write("fail", job, run=run)
         raise
-    PEN.write("end", job, run=run)
+    EVENTS.write("end", job, run=run)
 
 
 def _pulses(seconds: float, run: str) -> Iterator[float]:
@@ -142,7 +142,7 @@ def _pulses(seconds: float, run: str) -> Iterator[float]:
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > PULSE:
         yield PULSE
-        PEN.write("pulse", current_job().id, run=run)
+        EVENTS.write("pulse", current_job().id, run=run)
     yield max(0.0, left)
 
 

@@ -202,7 +202,7 @@ class _CoroutineWatch(ExecutorWatch):
     """Wraps the run of a coroutine function, and cancels it at its time limit or when its job is cancelled."""
 
     def __init__(self, executor: Executor, number: int, call: Call) -> None:
-        super().__init__(executor.line, executor.teller, number, call.message)
+        super().__init__(executor.line, executor.sender, number, call.message)
         self._timeout = call.policy.timeout
         self._loop = asyncio.get_running_loop()
         self._task = asyncio.current_task()

@@ -45,7 +45,7 @@ class Executor:
         #: The gevent module, if the slots are greenlets.
         self.gevent: Any = None
         self.alarms = Alarms()
-        self.teller = ProgressSender(line, self.alarms)
+        self.sender = ProgressSender(line, self.alarms)
         self.lifespan = Lifespan(*app.hooks)
         self.runner = app._runner()  # noqa: SLF001 -- not part of the public interface
         self._schedules = app.schedules._pack()  # noqa: SLF001
@@ -116,7 +116,7 @@ class Executor:
         timeout = call.policy.timeout
         if timeout is not None:
             self.announce(number, call, timeout)
-        watch = FunctionWatch(self.line, self.teller, number, call.message, interrupter, timeout)
+        watch = FunctionWatch(self.line, self.sender, number, call.message, interrupter, timeout)
         if self.gevent is not None:
             watch.greenlet = self.gevent.getcurrent()
         self.isolation.running[watch] = call.message.task or "none"

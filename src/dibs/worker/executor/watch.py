@@ -37,9 +37,9 @@ _AWAITS = "a job waits for another without a timeout, which can deadlock the wor
 class ExecutorWatch:
     """Wraps a run of any kind."""
 
-    def __init__(self, line: SupervisorLine, teller: ProgressSender, number: int, message: Message) -> None:
+    def __init__(self, line: SupervisorLine, sender: ProgressSender, number: int, message: Message) -> None:
         self._line = line
-        self._teller = teller
+        self._sender = sender
         self._number = number
         self._notes: Notes | None = None
         #: Whether the run's log lines are stored.
@@ -78,8 +78,8 @@ class ExecutorWatch:
         del ending
         job = current_job()
         task = job.task or "none"
-        if task not in self._teller.waiting:
-            self._teller.waiting.add(task)
+        if task not in self._sender.waiting:
+            self._sender.waiting.add(task)
             # Not a module-level logger: an app that configures logging disables the existing loggers.
             logging.getLogger("dibs.job").warning(_AWAITS, task, job.queue, id)
 
@@ -94,20 +94,20 @@ class ExecutorWatch:
         notes = self._notes
         if notes is None:
             return []
-        if (progress := self._teller.end(notes)) is not None:
+        if (progress := self._sender.end(notes)) is not None:
             self._line.send(ProgressFrame(self._number, Note(progress)))
         return notes.lines
 
     def _open_notes(self) -> Notes:
-        with self._masked(), self._teller.opening:  # several threads of a job may report for the first time at once
+        with self._masked(), self._sender.opening:  # several threads of a job may report for the first time at once
             if self._notes is None:
                 self._notes = Notes(self._number)
             return self._notes
 
     def _tell(self, notes: Notes) -> None:
-        if not self._teller.hears(notes):
+        if not self._sender.hears(notes):
             with self._masked():
-                self._teller.hear(notes)
+                self._sender.hear(notes)
 
     @contextmanager
     def _masked(self) -> Iterator[None]:
@@ -124,13 +124,13 @@ class FunctionWatch(ExecutorWatch):
     def __init__(
         self,
         line: SupervisorLine,
-        teller: ProgressSender,
+        sender: ProgressSender,
         number: int,
         message: Message,
         interrupter: Interrupter,
         timeout: float | None = None,
     ) -> None:
-        ExecutorWatch.__init__(self, line, teller, number, message)  # `super()` is slow before Python 3.12
+        ExecutorWatch.__init__(self, line, sender, number, message)  # `super()` is slow before Python 3.12
         self._interrupter = interrupter
         self._timeout = timeout
         #: The thread on which the function runs.

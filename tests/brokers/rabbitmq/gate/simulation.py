@@ -1,4 +1,4 @@
-"""The real owner and workers' holdings around a simulated server, so that a test decides what happens when."""
+"""The real owner and workers' states around a simulated server, so that a test decides what happens when."""
 
 import itertools
 from collections import deque
@@ -37,7 +37,7 @@ class Queue:
 class Worker:
     def __init__(self, server, slots, takes):
         self.server, self.slots, self.takes = server, slots, takes
-        self.holdings = WorkerState()
+        self.worker_state = WorkerState()
         #: Assignments by token.
         self.jobs = {}
         self.is_frozen = False
@@ -50,33 +50,33 @@ class Worker:
 
     def connect(self):
         self.inbox = deque()
-        self.holdings.reconnect(f"inbox{next(self.server.numbers)}")
-        self.server.workers[self.holdings.inbox] = self
+        self.worker_state.reconnect(f"inbox{next(self.server.numbers)}")
+        self.server.workers[self.worker_state.inbox] = self
         self.report()
 
     def disconnect(self):
-        del self.server.workers[self.holdings.inbox]
+        del self.server.workers[self.worker_state.inbox]
 
     def report(self):
-        report = self.holdings.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes))
+        report = self.worker_state.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes))
         self.server.reports.ready.append(report)
-        self.holdings.confirm(report)
+        self.worker_state.confirm(report)
 
     def read(self):
         while self.inbox and not self.is_frozen:
             self.orders.append(order := self.inbox.popleft())
-            for job in self.holdings.accept(order) or ():
+            for job in self.worker_state.accept(order) or ():
                 if len(self.jobs) < self.slots:
                     self.jobs[job.token] = job
                     self.server.starts.append(job.message.id)
                 else:
-                    self.holdings.decline(job.token)
+                    self.worker_state.decline(job.token)
             self.report()
 
     def finish(self):
         while self.jobs:
             token, job = self.jobs.popitem()
-            self.holdings.end(token)
+            self.worker_state.end(token)
             self.server.done.append(job.message.id)
         self.report()
 
@@ -175,4 +175,4 @@ class Server:
         elif inbox in self.workers:
             self.workers[inbox].inbox.append(signal)
         else:
-            self.owner.roster.on_undelivered(inbox, is_returned=True)
+            self.owner.registry.on_undelivered(inbox, is_returned=True)

@@ -99,15 +99,15 @@ def test_a_worker_takes_no_more_jobs_than_one_report_can_name(world, caplog):
     ],
 )
 def test_the_fullest_report_still_fits_after_a_reconnect(keys, least):
-    holdings = WorkerState()
-    while room := holdings.report(Offer(room=100_000)).offer.room:
+    worker_state = WorkerState()
+    while room := worker_state.report(Offer(room=100_000)).offer.room:
         jobs = [Assignment(new_token(), Hold(keys, is_over=True), job("q")) for _ in range(room)]
-        holdings.accept(Order((1, holdings.seen[1] + 1), jobs))
+        worker_state.accept(Order((1, worker_state.seen[1] + 1), jobs))
 
-    holdings.reconnect("inbox")
+    worker_state.reconnect("inbox")
 
-    assert len(holdings.holds) > least
-    assert len(msgspec.msgpack.encode(holdings.report(Offer()))) < SIZE
+    assert len(worker_state.holds) > least
+    assert len(msgspec.msgpack.encode(worker_state.report(Offer()))) < SIZE
 
 
 def test_a_cancel_of_many_ids_reaches_the_job_of_a_merged_call(world):

@@ -112,7 +112,7 @@ def test_the_last_report_of_a_dead_worker_counts_even_if_its_death_is_noticed_fi
     holder.finish()
     holder.disconnect()
 
-    server.owner.roster.on_undelivered(holder.holdings.inbox, is_returned=True)
+    server.owner.registry.on_undelivered(holder.worker_state.inbox, is_returned=True)
     step = server.owner.step(server.now)
     server.reports.ready.extend(step.to_reports)
     server.run()
@@ -252,7 +252,7 @@ def test_a_call_is_skipped_only_for_a_run_that_goes_on(server, state):
     server.enqueue("job", SKIPPING)
     server.run()
     if state == "over":
-        worker.holdings.mark_over(*worker.jobs)
+        worker.worker_state.mark_over(*worker.jobs)
         worker.report()
     if state == "cancelled":
         server.cancel("job")
@@ -302,7 +302,7 @@ def test_a_silent_worker_is_gone_even_if_a_cluster_keeps_its_inbox(server, holde
     assert other.ids == []
 
     if is_refused:
-        server.owner.roster.on_undelivered(holder.holdings.inbox, is_returned=False)
+        server.owner.registry.on_undelivered(holder.worker_state.inbox, is_returned=False)
     server.run(1)
 
     assert other.ids == ["a"]
@@ -316,7 +316,7 @@ def test_an_owner_resigns_if_a_worker_has_seen_a_higher_term(server, holder):
 
     server.replace_owner()
     server.run()
-    assert holder.holdings.seen[0] == 8
+    assert holder.worker_state.seen[0] == 8
 
 
 def test_an_owner_resigns_only_if_its_own_markers_do_not_come_back(server):
@@ -460,7 +460,7 @@ def test_random_crashes_exceed_no_limit_and_lose_no_call(seed):
 
 
 def test_random_crashes_exceed_a_limit_without_the_roll_call(monkeypatch):
-    monkeypatch.setattr(WorkerRegistry, "has_all_answers", property(lambda roster: roster.term > 0))
+    monkeypatch.setattr(WorkerRegistry, "has_all_answers", property(lambda registry: registry.term > 0))
 
     assert any(run_with_crashes(seed) > 1 for seed in range(20))
 

@@ -17,27 +17,27 @@ class GateSource:
 
     def __init__(self, gate: RabbitGate) -> None:
         self._gate = gate
-        self._coordinator: GateLeader | None = None
+        self._leader: GateLeader | None = None
         #: Set during `take`. The `hold` of each piece is its assignment.
-        self.taker: Drainer | None = None
+        self.drainer: Drainer | None = None
 
     def take(self, queues: Sequence[str], state: PurgeState) -> Generator[list[MoveItem]]:
         """Yield batches of jobs. See `MoveSource.take`."""
-        self._coordinator = self._coordinator or self._gate.stand_by()
-        if self._coordinator is None:
+        self._leader = self._leader or self._gate.stand_by()
+        if self._leader is None:
             return
-        with contextlib.closing(Drainer(self._gate.context, self._coordinator, queues, state)) as taker:
-            self.taker = taker
+        with contextlib.closing(Drainer(self._gate.context, self._leader, queues, state)) as drainer:
+            self.drainer = drainer
             try:
-                while jobs := taker.take():
+                while jobs := drainer.take():
                     pieces = [
                         MoveItem(message=job.message, hold=job, is_doubtful=job.hold.returns > 0) for job in jobs
                     ]
                     yield from apart(pieces)
             finally:
-                self.taker = None
+                self.drainer = None
 
     def close(self) -> None:
         """Resign, if this process became the owner."""
-        if self._coordinator is not None:
-            self._coordinator.close()
+        if self._leader is not None:
+            self._leader.close()

@@ -143,8 +143,8 @@ class RabbitSource:
 
     def let_go(self, pieces: Sequence[MoveItem]) -> list[str]:
         """Acknowledge moved jobs, and return the ids of those that have a cancel request."""
-        if (taker := self._gated.taker) is not None:
-            taker.end([piece.hold for piece in pieces])
+        if (drainer := self._gated.drainer) is not None:
+            drainer.end([piece.hold for piece in pieces])
         else:
             reader = self._reader
             assert reader is not None  # they came out of it
@@ -159,13 +159,13 @@ class RabbitSource:
 
     def give_back(self, pieces: Sequence[MoveItem]) -> None:
         """Requeue these jobs when the reader ends."""
-        if self._gated.taker is None:
+        if self._gated.drainer is None:
             self._refused += [piece.hold for piece in pieces]
 
     def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
         """Flag gated jobs. The server flags the others when it requeues them."""
-        if (taker := self._gated.taker) is not None:
-            taker.doubtful.update(piece.hold.token for piece in pieces)
+        if (drainer := self._gated.drainer) is not None:
+            drainer.doubtful.update(piece.hold.token for piece in pieces)
 
     def close(self) -> None:
         """Close the connection."""

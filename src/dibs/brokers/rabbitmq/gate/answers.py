@@ -21,9 +21,9 @@ _JOBS_PER_SECOND = 10_000
 class Answers:
     """Reads the state, and never changes it."""
 
-    def __init__(self, backlog: GatedJobs, roster: WorkerRegistry) -> None:
+    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry) -> None:
         self._backlog = backlog
-        self._roster = roster
+        self._registry = registry
         self._report = GateReport(limits=[])
         #: The time, number of jobs and limits for which `_report` was made.
         self._reported_at = self._reported_jobs = 0
@@ -44,12 +44,12 @@ class Answers:
 
     def _count_ready(self, now: int) -> dict[str, int]:
         """Count the due jobs. A job in an unreported order counts, or `--burst` could exit just before it arrives."""
-        received = {token for peer in self._roster.peers.values() for token in peer.report.holds}
+        received = {token for peer in self._registry.peers.values() for token in peer.report.holds}
         jobs = self._backlog.jobs.values()
         return dict(Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received))
 
     def _make_report(self, overrides: Mapping[str, int], now: int) -> GateReport:
-        jobs, numbers = self._backlog.jobs.values(), (self._roster.declared_limits, overrides)
+        jobs, numbers = self._backlog.jobs.values(), (self._registry.declared_limits, overrides)
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
             self._report = make_report((self._group(job, now) for job in jobs), *numbers)
@@ -57,16 +57,16 @@ class Answers:
         return self._report
 
     def _find_blockers(self, job_id: str, overrides: Mapping[str, int], now: int) -> list[Blocker]:
-        jobs, holders = self._backlog.jobs, self._roster.holders
+        jobs, holders = self._backlog.jobs, self._registry.holders
         waiting = next((job for job in self._backlog.find(job_id) if job.token not in holders), None)
         if waiting is None:
             return []
         held = (self._group(jobs[token], now) for token in holders if token in jobs)
         running = (group for group in held if group.status == "running")
-        return find_blockers(self._group(waiting, now), running, {**self._roster.declared_limits, **overrides})
+        return find_blockers(self._group(waiting, now), running, {**self._registry.declared_limits, **overrides})
 
     def _group(self, job: GatedJob, now: int) -> Group:
-        message, holders = job.message, self._roster.holders.get(job.token)
+        message, holders = job.message, self._registry.holders.get(job.token)
         if holders and any(peer.holds[job.token].keys for peer in holders):
             return Group(job.keys, message.task or "", message.queue, "running", message.id)
         status: PurgeState = "ready" if job.is_due(now) else "delayed"

@@ -20,16 +20,16 @@ STEP_BYTES = 8 * 1024 * 1024
 class Dispatcher:
     """The part of the owner that starts jobs."""
 
-    def __init__(self, backlog: GatedJobs, roster: WorkerRegistry, waitlist: Waitlist) -> None:
+    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist) -> None:
         self._backlog = backlog
-        self._roster = roster
+        self._registry = registry
         self._waitlist = waitlist
         self._budget = 0
 
     def dispatch(self, now: int) -> int | None:
         """Assign jobs. Return the time at which to call again even if nothing happens."""
         self._budget = STEP_BYTES
-        peers = self._roster.available()
+        peers = self._registry.available()
         for peer in peers:
             if peer.selection is not None:
                 self._hand_over(peer, peer.selection)
@@ -58,7 +58,7 @@ class Dispatcher:
             return  # one batch at a time
         while selection and peer.room > 0 and self._budget > 0:
             job = self._backlog.jobs.get(selection.popleft())
-            if job is not None and job.token not in self._roster.holders:
+            if job is not None and job.token not in self._registry.holders:
                 self._assign(peer, job, needs_keys=False)
         if not (selection or peer.assigned) and peer.room > 0:
             peer.selection = None
@@ -88,8 +88,8 @@ class Dispatcher:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
             keys = replace(job.keys, unique_label="", by_label="", queues=())  # every report repeats them
-            message = mark_undeclared(message, self._roster.declared_limits)
-        self._roster.assign(peer, Assignment(job.token, Hold(keys, message.returns), message))
+            message = mark_undeclared(message, self._registry.declared_limits)
+        self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message))
         self._budget -= job.size_bytes
 
 

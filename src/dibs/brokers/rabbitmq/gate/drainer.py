@@ -32,12 +32,10 @@ _DOING = "taking unique and limited jobs"
 class Drainer:
     """One pass over the jobs of some queues. Used by one thread. Its methods raise a `BrokerError`."""
 
-    def __init__(
-        self, context: GateContext, coordinator: GateLeader, queues: Sequence[str], state: PurgeState
-    ) -> None:
-        """Connect. `coordinator` becomes the owner if no worker runs."""
+    def __init__(self, context: GateContext, leader: GateLeader, queues: Sequence[str], state: PurgeState) -> None:
+        """Connect. `leader` becomes the owner if no worker runs."""
         self._timeout = context.timeout
-        self._coordinator = coordinator
+        self._leader = leader
         self._offer = Offer(list(queues), takes=state)
         self._batch: list[Assignment] = []
         self._is_over = self._is_lost = False
@@ -85,7 +83,7 @@ class Drainer:
         self._offer, self._heard = replace(self._offer, room=BATCH), time.monotonic()
         self._reporter.report_soon()
         while not (self._batch or self._is_over):
-            if error := self._link.error or self._coordinator.link.error:
+            if error := self._link.error or self._leader.link.error:
                 raise error
             if self._is_lost or time.monotonic() - self._heard > self._timeout:
                 raise BrokerUnavailable(f"{self._link.location} stopped answering while {_DOING}. Try again.")
@@ -98,11 +96,11 @@ class Drainer:
 
     async def _end(self, jobs: Collection[Assignment], _: Connection) -> None:
         for job in jobs:
-            self._reporter.holdings.end(job.token)
+            self._reporter.worker_state.end(job.token)
         await self._reporter.flush()
 
     async def _leave(self, connection: Connection) -> None:
-        self._offer, holdings = Offer(), self._reporter.holdings
-        for token in holdings.holds.keys() - self.doubtful:
-            holdings.give_back(token)
+        self._offer, worker_state = Offer(), self._reporter.worker_state
+        for token in worker_state.holds.keys() - self.doubtful:
+            worker_state.give_back(token)
         await self._reporter.leave(connection)

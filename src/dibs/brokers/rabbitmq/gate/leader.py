@@ -202,7 +202,7 @@ class _Term:
             self._unconfirmed -= 1
         if state != PublishState.STORED:
             self._is_rejected |= not inbox
-            self.owner.roster.on_undelivered(inbox, is_returned=state == PublishState.RETURNED)
+            self.owner.registry.on_undelivered(inbox, is_returned=state == PublishState.RETURNED)
             self.news.set()
 
     async def _wait_for(self, is_confirmed: Callable[[], bool], timeout: float) -> bool:

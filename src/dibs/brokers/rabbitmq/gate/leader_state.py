@@ -74,9 +74,9 @@ class LeaderState:
         self._worker = worker
         self._name = new_token()
         self._waitlist = Waitlist()
-        self.roster = WorkerRegistry(self._waitlist, max_silence=max_silence)
-        self._dispatcher = Dispatcher(backlog, self.roster, self._waitlist)
-        self._answers = Answers(backlog, self.roster)
+        self.registry = WorkerRegistry(self._waitlist, max_silence=max_silence)
+        self._dispatcher = Dispatcher(backlog, self.registry, self._waitlist)
+        self._answers = Answers(backlog, self.registry)
         self._step = Step(to_reports=[Marker(self._name)])
         self._ticks = self._silence = 0
         #: Whether the takeover is complete.
@@ -121,8 +121,8 @@ class LeaderState:
                 self._defer(signal, receipt)
             case _:
                 self._step.acknowledged.append(receipt)
-                if signal == Marker(self._name) and not self.roster.term:
-                    self.roster.call_roll()
+                if signal == Marker(self._name) and not self.registry.term:
+                    self.registry.call_roll()
 
     def on_job(self, message: Message, stamp: Stamp, receipt: object, redeliveries: int = 0) -> None:
         """Handle a job from the queue of jobs."""
@@ -154,9 +154,9 @@ class LeaderState:
         """Record that `TICK` seconds have passed."""
         self._ticks += 1
         self._silence += 1
-        self.roster.tick()
+        self.registry.tick()
         # A purge on the server may have removed a marker.
-        if not self.roster.term or self._silence >= _PROBE_AFTER:
+        if not self.registry.term or self._silence >= _PROBE_AFTER:
             self._step.to_reports.append(Marker(self._name))
         if self._marker_read < self._marker_sent:
             self._step.to_jobs.append(Marker(self._name, self._marker_sent))
@@ -178,7 +178,7 @@ class LeaderState:
             else:
                 self._decide(now, is_full=is_full)
         step, self._step, self._drops_copies = self._step, Step(), False
-        for peer, order in self.roster.take_orders():
+        for peer, order in self.registry.take_orders():
             if peer.is_gone:
                 step.to_reports.append(Gone(peer.inbox))
             else:
@@ -189,12 +189,12 @@ class LeaderState:
     def _check_term(self) -> None:
         if self._silence > RESIGN_AFTER:
             raise BrokerUnavailable("The queue of reports no longer delivers to this owner.")
-        if any(0 < self.roster.term < peer.report.seen[0] for peer in self.roster.peers.values()):
+        if any(0 < self.registry.term < peer.report.seen[0] for peer in self.registry.peers.values()):
             raise BrokerUnavailable("A worker has heard from a later owner.")
 
     def _take_over(self, *, is_full: bool) -> None:
         if not self.reads_jobs:
-            if self.roster.has_all_answers:
+            if self.registry.has_all_answers:
                 self._send_marker()
             return
         if self._deferred and self._deferred[-1][0] > self._marker_sent:
@@ -218,7 +218,7 @@ class LeaderState:
 
     def _decide(self, now: int, *, is_full: bool) -> None:
         overrides = self._control.limits
-        self._waitlist.set_numbers({**self.roster.declared_limits, **overrides})
+        self._waitlist.set_numbers({**self.registry.declared_limits, **overrides})
         self._apply_cancels(now)
         questions = []
         while self._deferred and self._deferred[0][0] <= self._marker_read:
@@ -232,7 +232,7 @@ class LeaderState:
         for question in questions:
             answer = self._answers.answer(question, overrides, now, is_full=is_full)
             self._step.to_inboxes.append((question.inbox, answer))
-        for peer in self.roster.peers.values():
+        for peer in self.registry.peers.values():
             if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
                 peer.needs_selection, self._step.next_at = False, now
                 self._defer(peer, None)
@@ -244,7 +244,7 @@ class LeaderState:
     def _update(self, report: Report, receipt: object) -> None:
         for token in report.ended:
             self._end(token)
-        peer = self.roster.peers.get(report.inbox) or Peer(report)
+        peer = self.registry.peers.get(report.inbox) or Peer(report)
         if report.serial < peer.report.serial:
             self._spent.append((self._ticks, receipt))
             return
@@ -254,18 +254,18 @@ class LeaderState:
             else:  # a long takeover must not use up the prefetch
                 self._step.acknowledged.append(peer.receipt)
         peer.receipt = receipt
-        for token in self.roster.update(peer, report):
+        for token in self.registry.update(peer, report):
             if token in report.declined:
                 self._merge_again(token)
             self._line_up(token)
 
     def _remove(self, inbox: str) -> None:
-        if (peer := self.roster.peers.get(inbox)) is None:
+        if (peer := self.registry.peers.get(inbox)) is None:
             return
         self._spent.append((self._ticks, peer.receipt))
         for token, hold in peer.report.holds.items():
             self._count_returns(token, hold.returns + 1)  # the same result if the next owner reads the report again
-        for token in self.roster.remove(peer):
+        for token in self.registry.remove(peer):
             self._line_up(token)
 
     def _count_returns(self, token: str, returns: int) -> None:
@@ -307,7 +307,7 @@ class LeaderState:
                 self._publish(target, [token, *calls][:MAX_REPLACES])
 
     def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
-        if not (call.is_call and call.keys.unique) or call.token in self.roster.holders:
+        if not (call.is_call and call.keys.unique) or call.token in self.registry.holders:
             return None
         while (ticket := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
             waiting = self._backlog.jobs[ticket.token]
@@ -316,7 +316,7 @@ class LeaderState:
             if not self._was_cancelled(waiting, before=call):
                 return waiting
             self._cancel(waiting, now)
-        if call.keys.skips and (token := self.roster.find_running(call.keys.unique)) is not None:
+        if call.keys.skips and (token := self.registry.find_running(call.keys.unique)) is not None:
             running = self._backlog.jobs.get(token)
             if running is not None and not self._was_cancelled(running, before=call):
                 return running
@@ -324,7 +324,7 @@ class LeaderState:
 
     def _merge(self, call: GatedJob, target: GatedJob, now: int) -> bool:
         """End a call, and bring its target forward. Return False if the target is running, and so is unchanged."""
-        message, is_waiting = self._backlog.load(call), target.token not in self.roster.holders
+        message, is_waiting = self._backlog.load(call), target.token not in self.registry.holders
         if target.token not in self._kept:
             self._kept[target.token] = self._backlog.load(target).headers
         self._step.dropped_headers += find_dropped(message, self._kept[target.token])
@@ -356,7 +356,7 @@ class LeaderState:
 
     def _line_up(self, token: str) -> None:
         job = self._backlog.jobs.get(token)
-        if job is not None and job.is_admitted and token not in self.roster.holders:
+        if job is not None and job.is_admitted and token not in self.registry.holders:
             self._waitlist.add(job.ticket)
             if job.is_cancelled or job.message.id in self._control.cancels:
                 self._unchecked.add(job.message.id)
@@ -386,7 +386,7 @@ class LeaderState:
         return job.is_cancelled or (is_earlier and self._control.means(job.message))
 
     def _cancel(self, job: GatedJob, now: int) -> None:
-        if holders := self.roster.holders.get(job.token):
+        if holders := self.registry.holders.get(job.token):
             job.is_cancelled = True
             for peer in holders:
                 peer.cancelled.append(job.token)
@@ -403,7 +403,7 @@ class LeaderState:
         jobs, size = self._backlog.jobs, 0
         while jobs and (oldest := next(iter(jobs.values()))).since + RENEW_AFTER <= self._ticks:
             self._backlog.touch(oldest, self._ticks)
-            if oldest.is_spared or oldest.token not in self.roster.holders:
+            if oldest.is_spared or oldest.token not in self.registry.holders:
                 self._stale.add(oldest.token)
             oldest.is_spared = True
         for token in list(islice(self._stale, _STEP_RENEWALS)):
@@ -419,7 +419,7 @@ class LeaderState:
         self._step.copies.append((self._backlog.load(job), stamp))
         self._acknowledge(job)
         self._backlog.touch(job, self._ticks)
-        if self._backlog.is_crowded and job.token not in self.roster.holders:  # an unread job will take its place
+        if self._backlog.is_crowded and job.token not in self.registry.holders:  # an unread job will take its place
             self._waitlist.remove(job.token)
             self._backlog.remove(job)
 

@@ -58,7 +58,7 @@ class RabbitGate:
         self._is_used_here = is_used_here
         self._is_found, self._searched = False, -math.inf
         self._lock = threading.Lock()
-        self._asker: RpcClient | None = None
+        self._rpc_client: RpcClient | None = None
 
     def report(self) -> GateReport:
         """Ask the owner what runs and what waits. See `Gate.report`."""
@@ -96,7 +96,7 @@ class RabbitGate:
         if not self._is_in_use():
             return {}
         try:
-            answer = self._open_asker().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
+            answer = self._open_rpc_client().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
         except AccessRefused:
             return {}
         except (BrokerError, UsageError):  # under gevent there is no thread for the question
@@ -136,17 +136,17 @@ class RabbitGate:
 
     def purge(self, queue: str) -> int:
         """Delete the due gated jobs of a queue, and return their number."""
-        if (coordinator := self.stand_by()) is None:
+        if (leader := self.stand_by()) is None:
             return 0
         from dibs.brokers.rabbitmq.gate.drainer import Drainer  # noqa: PLC0415 -- most apps never need it
 
         count = 0
         with (
-            contextlib.closing(coordinator),
-            contextlib.closing(Drainer(self.context, coordinator, [queue], "ready")) as taker,
+            contextlib.closing(leader),
+            contextlib.closing(Drainer(self.context, leader, [queue], "ready")) as drainer,
         ):
-            while jobs := taker.take():
-                taker.end(jobs)
+            while jobs := drainer.take():
+                drainer.end(jobs)
                 count += len(jobs)
                 if self.context.has_ledger:
                     self.context.producer().write_entries(
@@ -167,9 +167,9 @@ class RabbitGate:
     def close(self) -> None:
         """Close the connection for questions."""
         with self._lock:
-            asker, self._asker = self._asker, None
-        if asker is not None:
-            asker.close()
+            rpc_client, self._rpc_client = self._rpc_client, None
+        if rpc_client is not None:
+            rpc_client.close()
 
     def _is_in_use(self) -> bool:
         if self._is_found or self._is_used_here() or GATE in self.context.control.features:
@@ -195,11 +195,11 @@ class RabbitGate:
             return {}
 
     def _ask(self, topic: Topic, job_id: str = "") -> Answer | None:
-        return self._open_asker().ask(topic, job_id, self.context.timeout)
+        return self._open_rpc_client().ask(topic, job_id, self.context.timeout)
 
-    def _open_asker(self) -> RpcClient:
+    def _open_rpc_client(self) -> RpcClient:
         with self._lock:
-            if self._asker is None:
-                self._asker = RpcClient(self.context.address, self.context.names)
-                close_with(self, self._asker)
-            return self._asker
+            if self._rpc_client is None:
+                self._rpc_client = RpcClient(self.context.address, self.context.names)
+                close_with(self, self._rpc_client)
+            return self._rpc_client

@@ -63,9 +63,9 @@ class Participant:
         self._withheld: dict[str, asyncio.TimerHandle] = {}
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
-        self._coordinator: GateLeader | None = None
+        self._leader: GateLeader | None = None
         self.reporter = Reporter(context, self)
-        self._holdings = self.reporter.holdings
+        self._worker_state = self.reporter.worker_state
         self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
         self.link.post(health.watch, self.link)
 
@@ -100,14 +100,14 @@ class Participant:
         """Apply a change of the control stream. Thread-safe."""
         with contextlib.suppress(DibsError):  # closed meanwhile
             self.link.post(self._decline_arrived, lambda _, each: each.message.queue in self._context.control.paused)
-        if self._coordinator is not None:
-            self._coordinator.wake()
+        if self._leader is not None:
+            self._leader.wake()
 
     def close(self) -> None:
         """Disconnect, and resign if this worker is the owner."""
         self.link.close()
-        if self._coordinator is not None:
-            self._coordinator.close()
+        if self._leader is not None:
+            self._leader.close()
 
     # The methods below run on the I/O thread.
 
@@ -124,14 +124,14 @@ class Participant:
             self._has_more_until = 0.0
             self._decline_arrived(lambda *_: True)
             self._mailbox.mark_lost(self._receipts.values())
-        elif self._coordinator is None:
-            self._coordinator = GateLeader(self._context)
-            self._health.watch(self._coordinator.link)
+        elif self._leader is None:
+            self._leader = GateLeader(self._context)
+            self._health.watch(self._leader.link)
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
         """See `Recipient.on_order`."""
         now, had_backlog = time.monotonic(), self.has_backlog
-        self._health.on_order(held=len(self._holdings.holds), is_full=self._holdings.is_full)
+        self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
         with self._lock:
             if order.has_more is not None:
                 self._has_more_until = now + _HINT_LIFETIME if order.has_more or len(jobs) > self._room else 0.0
@@ -140,7 +140,7 @@ class Participant:
                     self._room -= 1
                     self._arrived.append((now, self._to_delivery(job)))
                 else:
-                    self._holdings.decline(job.token)
+                    self._worker_state.decline(job.token)
             if jobs or had_backlog != self.has_backlog:
                 self._mailbox.wake()
             if jobs:  # before the worker can take them: a job that kills it at once must be counted
@@ -167,14 +167,14 @@ class Participant:
         over = [*done, *(receipt for receipt, _ in records)]
         for receipt in over:
             receipt.is_over = True
-            if self._holdings.mark_over(token := _token(receipt)):
+            if self._worker_state.mark_over(token := _token(receipt)):
                 self._withheld[token] = asyncio.get_running_loop().call_later(
                     _OVER_TIMEOUT, self._store_withheld, [token]
                 )
                 self.reporter.report_soon()
         self._advance_all(receipt for receipt in over if _token(receipt) not in self._withheld)
         for receipt in released:
-            self._holdings.give_back(self._forget(receipt))
+            self._worker_state.give_back(self._forget(receipt))
 
     async def leave(self, connection: Connection) -> None:
         """Release the unsettled jobs, store the pending outcomes, and send the last report."""
@@ -214,7 +214,7 @@ class Participant:
         with self._lock:
             for entry in [entry for entry in self._arrived if matches(*entry)]:
                 self._arrived.remove(entry)
-                self._holdings.decline(self._forget(entry[1].receipt))
+                self._worker_state.decline(self._forget(entry[1].receipt))
                 self._mailbox.wake()  # so that the worker offers its room again
         self.reporter.report_soon()
 
@@ -238,7 +238,7 @@ class Participant:
             elif receipt.entry is not None:
                 unrecorded.append(receipt)
             else:
-                self._holdings.end(self._forget(receipt))
+                self._worker_state.end(self._forget(receipt))
         if unrecorded:
             self._outcomes.add(unrecorded)
 

@@ -42,7 +42,7 @@ class Reporter:
     def __init__(self, context: GateContext, recipient: Recipient) -> None:
         self._context = context
         self._recipient = recipient
-        self.holdings = WorkerState()
+        self.worker_state = WorkerState()
         #: Seconds that the last confirm took.
         self.latency = 0.0
         self._publisher: Publisher[tuple[Report, float]] | None = None
@@ -59,7 +59,7 @@ class Reporter:
         self._block(is_blocked=False)
         connection.watch_alarms(lambda _: self._block(is_blocked=True), lambda: self._block(is_blocked=False))
         await self._context.declare(connection)
-        self.holdings.reconnect(await open_inbox(connection, self._context.names, self._on_signal))
+        self.worker_state.reconnect(await open_inbox(connection, self._context.names, self._on_signal))
         self._recipient.on_connection(is_open=True)
         try:
             while True:  # only the channel is replaced, because the loss of the inbox would free the keys
@@ -80,7 +80,7 @@ class Reporter:
         publisher = self._publisher
         if publisher is not None and publisher.channel.is_open:
             self._is_changed = False
-            report = self.holdings.report(self._recipient.offer())
+            report = self.worker_state.report(self._recipient.offer())
             publisher.publish([(to_reports(report, self._context.names), (report, time.monotonic()))])
 
     async def flush(self) -> None:
@@ -92,11 +92,11 @@ class Reporter:
 
     async def leave(self, connection: Connection) -> None:
         """Send the last report. A job that it still holds counts as lost with its worker."""
-        if self._is_blocked and not self.holdings.ended:
+        if self._is_blocked and not self.worker_state.ended:
             return  # no job has ended, so do not wait for the alarm to clear
         await self.flush()
         self._publisher = None
-        await publish_confirmed(connection, [to_reports(Gone(self.holdings.inbox), self._context.names)])
+        await publish_confirmed(connection, [to_reports(Gone(self.worker_state.inbox), self._context.names)])
 
     async def _report_until_rejected(self, connection: Connection) -> None:
         publisher = self._publisher = await Publisher.open(connection, self._on_answer, self._report_changes)
@@ -120,14 +120,14 @@ class Reporter:
         report, sent = token
         self.latency = time.monotonic() - sent
         if state == PublishState.STORED:
-            self.holdings.confirm(report)
+            self.worker_state.confirm(report)
         else:
             self._is_rejected = True
         self._answered.set()
 
     def _on_signal(self, signal: Signal) -> None:
-        term = self.holdings.seen[0]
-        if isinstance(signal, Order) and (jobs := self.holdings.accept(signal)) is not None:
+        term = self.worker_state.seen[0]
+        if isinstance(signal, Order) and (jobs := self.worker_state.accept(signal)) is not None:
             if signal.number[0] != term or signal.jobs:
                 self.report_soon()
             self._recipient.on_order(signal, jobs)

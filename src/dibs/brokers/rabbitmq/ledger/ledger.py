@@ -98,7 +98,7 @@ class RabbitLedger:
         self._inherited: list[Follower | Replies | None] = []
         #: Jobs of which is yet to be found out whether they are over.
         self._asked: list[_Question] = []
-        self._asker: threading.Thread | None = None
+        self._rpc_client: threading.Thread | None = None
 
     @property
     def missed(self) -> int:
@@ -201,10 +201,10 @@ class RabbitLedger:
             self._replies()  # the next one need not be asked for
         self._check_process()
         with self._lock:
-            if self._asker is None:
-                asker = threading.Thread(target=self._ask, name="dibs-rabbitmq-asker", daemon=True)
-                asker.start()  # which may fail
-                self._asker = asker
+            if self._rpc_client is None:
+                rpc_client = threading.Thread(target=self._ask, name="dibs-rabbitmq-asker", daemon=True)
+                rpc_client.start()  # which may fail
+                self._rpc_client = rpc_client
             self._asked.append(_Question(id, future, is_ours))
         return future
 
@@ -266,7 +266,7 @@ class RabbitLedger:
         if os.getpid() != self._pid:
             self._pid, self._lock = os.getpid(), threading.Lock()
             self._inherited += (self._open_follower, self._open_replies)
-            self._open_follower = self._open_replies = self._asker = None
+            self._open_follower = self._open_replies = self._rpc_client = None
             self._asked = []
 
     def _ask(self) -> None:
@@ -275,7 +275,7 @@ class RabbitLedger:
             with self._lock:
                 asked, self._asked = self._asked, []
                 if not asked:
-                    self._asker = None
+                    self._rpc_client = None
                     return
             try:
                 later = self._tell(asked)

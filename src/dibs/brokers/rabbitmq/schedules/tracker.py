@@ -62,7 +62,7 @@ class Tracker:
         #: The end of the ledger when the reader was opened, and whether events before it are still to be taken.
         self._backlog_end, self._has_backlog = 0, False
         self._replies: Replies | None = None
-        self._asker: RpcClient | None = None
+        self._rpc_client: RpcClient | None = None
         self._threads = Pool("dibs-search", is_daemon=True)
         self._has_warned = False
         #: How often each suspect was missed. The jobs of former terms start as suspects.
@@ -150,7 +150,7 @@ class Tracker:
 
     def close(self) -> None:
         """Close the connections for questions to the workers."""
-        for each in (self._replies, self._asker):
+        for each in (self._replies, self._rpc_client):
             if each is not None:
                 each.close()
 
@@ -224,9 +224,9 @@ class Tracker:
 
     async def _without_gated_jobs(self, queues: set[str]) -> set[str]:
         """Return the queues that are known to have no due job in the gate, where unique and limited jobs wait."""
-        self._asker = self._asker or RpcClient(self._address, self._topology.names)
+        self._rpc_client = self._rpc_client or RpcClient(self._address, self._topology.names)
         try:
-            answer = await self._threads.run(partial(self._asker.ask, "counts", "", _TIMEOUT))
+            answer = await self._threads.run(partial(self._rpc_client.ask, "counts", "", _TIMEOUT))
         except BrokerError:
             return set()
         return set() if answer is None else {queue for queue in queues if not answer.counts.get(queue)}
