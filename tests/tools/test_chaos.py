@@ -154,7 +154,7 @@ def test_messages_that_the_broker_still_has_are_a_fault() -> None:
 
 def test_a_process_that_ends_by_itself_is_a_fault_unless_the_broker_was_gone() -> None:
     findings = Findings(
-        plan=PLAN, orders={}, server="", dead={}, left=0, unexpected_exits=[UnexpectedExit("worker 1", 10.0, 1, "")]
+        plan=PLAN, orders={}, server="", dead={}, left=0, surprises=[UnexpectedExit("worker 1", 10.0, 1, "")]
     )
 
     alone = judge(Account(RUN), findings)

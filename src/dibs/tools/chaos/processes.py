@@ -69,7 +69,7 @@ class Processes:
         self._told: set[Post] = set()
         #: When each frozen process resumes.
         self._frozen: dict[Post, float] = {}
-        self.unexpected_exits: list[UnexpectedExit] = []
+        self.surprises: list[UnexpectedExit] = []
 
     def kill_all(self) -> None:
         """Kill the remaining processes, and cancel all restarts."""
@@ -187,7 +187,7 @@ class Processes:
             return  # it has enqueued all its jobs
         self._due[post] = now + (0.0 if is_told else _PAUSE)
         if not (is_told and _is_in_order(process, code)):
-            self.unexpected_exits.append(
+            self.surprises.append(
                 UnexpectedExit(f"{post.kind} {post.number}", now, code, process.said()[-500:].strip())
             )
 
@@ -209,7 +209,7 @@ class Processes:
             if code is None:
                 process.kill()
             if code is None or not _is_in_order(process, code):
-                self.unexpected_exits.append(
+                self.surprises.append(
                     UnexpectedExit(
                         f"worker {post.number}", time.monotonic(), code or -9, process.said()[-500:].strip()
                     )

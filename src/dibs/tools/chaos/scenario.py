@@ -221,8 +221,8 @@ class _Trial:
         deadline = time.monotonic() + _START_TIMEOUT
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
             self._look()
-            if self._fleet.unexpected_exits or time.monotonic() > deadline:
-                said = next((one.said for one in self._fleet.unexpected_exits), "no output")
+            if self._fleet.surprises or time.monotonic() > deadline:
+                said = next((one.said for one in self._fleet.surprises), "no output")
                 raise BrokerError(f"The workers ran no job within {_START_TIMEOUT:.0f} s: {said}")
         self._begin = time.monotonic()
         self._fleet.start_producers(Brief(self._plan, self._run, self._begin))
@@ -301,7 +301,7 @@ class _Trial:
                 left=self._left,
                 strikes=self._injector.strikes,
                 outages=self._server.outages,
-                unexpected_exits=self._fleet.unexpected_exits,
+                surprises=self._fleet.surprises,
                 is_whole=is_whole,
                 ticks=self._ticks.report(self._server.outages) if is_whole else TickReport(),
             ),

@@ -36,7 +36,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     left: int | None
     strikes: Sequence[Strike] = ()
     outages: Sequence[Outage] = ()
-    unexpected_exits: Sequence[UnexpectedExit] = ()
+    surprises: Sequence[UnexpectedExit] = ()
     #: False if the user interrupted the run, so unfinished jobs might still have completed.
     is_whole: bool = True
     ticks: TickReport = msgspec.field(default_factory=TickReport)
@@ -82,7 +82,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     #: Seconds from a process's death to the next start of the jobs that it interrupted.
     redelivery: dict[str, Waits]
     #: Processes that exited by themselves, or did not shut down cleanly.
-    unexpected_exits: list[UnexpectedExit]
+    surprises: list[UnexpectedExit]
     ticks: TickReport
     #: None without `--limits`.
     limits: LimitReport | None
@@ -136,7 +136,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
         ticks=findings.ticks,
         limits=_judge_limits(account, findings) if plan.limits else None,
         redelivery=measure(account, findings.strikes, findings.outages),
-        unexpected_exits=[one for one in findings.unexpected_exits if not _is_excused(one, findings.outages)],
+        surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
 
 
@@ -153,10 +153,10 @@ def _is_expected(account: Account, findings: Findings, job: str) -> bool:
     return findings.dead[job] == "failed" and findings.orders[order_id(job)].kind == "hopeless"
 
 
-def _is_excused(unexpected_exit: UnexpectedExit, outages: Sequence[Outage]) -> bool:
+def _is_excused(surprise: UnexpectedExit, outages: Sequence[Outage]) -> bool:
     """Return True if an outage explains the exit. A worker that starts during one reports it and exits."""
     return any(
-        outage.at <= unexpected_exit.at and (outage.until is None or unexpected_exit.at <= outage.until + SETTLING)
+        outage.at <= surprise.at and (outage.until is None or surprise.at <= outage.until + SETTLING)
         for outage in outages
     )
 
@@ -178,7 +178,7 @@ def lines(report: Verdict) -> list[Line]:
         _none("refused but stored", report.stored_though_refused),
         Line("left over", "?" if report.left is None else str(report.left),
              is_kept=report.left == 0 if report.is_whole else None),
-        _none("unexpected exits", [f"{one.who} (code {one.code})" for one in report.unexpected_exits]),
+        _none("unexpected exits", [f"{one.who} (code {one.code})" for one in report.surprises]),
         Line("started", str(sum(count * jobs for count, jobs in report.begun.items())), _times(report.begun)),
         Line("faults", str(sum(report.faults.values())), _list(report.faults)),
     ]  # fmt: skip

@@ -13,18 +13,18 @@ QUEUE = "jobs"
 
 #: The timeout is short: a user of the demo should not wait half a minute to learn that there is no server.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
-PEN = EventWriter.from_environment()
+EVENTS = EventWriter.from_environment()
 
 
 @app.on_start
 def get_ready() -> None:
     """Record that an executor is about to receive jobs."""
-    PEN.write("ready")
+    EVENTS.write("ready")
 
 
 @app.task(queue=QUEUE, retries=0)
 def work(job: str, seconds: float) -> None:
     """Sleep for `seconds`."""
-    PEN.write("start", job)
+    EVENTS.write("start", job)
     time.sleep(seconds)
-    PEN.write("end", job)
+    EVENTS.write("end", job)
