@@ -6,7 +6,6 @@ The broker is asked in a thread, so a silent broker cannot hold up a timeout. Ca
 from __future__ import annotations
 
 import math
-import os
 import threading
 import time
 import weakref
@@ -15,6 +14,7 @@ from contextlib import suppress
 
 from dibs.brokers.contract import Broker
 from dibs.errors import DibsError
+from dibs.system.forks import at_fork
 from dibs.text import notices
 
 #: Seconds that callers wait for an answer, counted from when the question was asked.
@@ -77,7 +77,7 @@ class _Inquiry:
 
 
 _INQUIRIES = weakref.WeakKeyDictionary[Broker, _Inquiry]()
-os.register_at_fork(after_in_child=_INQUIRIES.clear)
+at_fork(after_in_child=_INQUIRIES.clear)
 
 
 def explain(broker: Broker, job_id: str, queue: str) -> str:

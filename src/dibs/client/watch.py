@@ -5,7 +5,6 @@ A watcher is registered only while it waits for its next value, so one that is a
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 
 from dibs.brokers.contract import Broker
 from dibs.ledger.job_info import ENDED, JobInfo
+from dibs.system.forks import at_fork
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -115,7 +115,7 @@ class _Poller:
 
     def __init__(self) -> None:
         self._reset()
-        os.register_at_fork(after_in_child=self._reset)
+        at_fork(after_in_child=self._reset)
 
     def _reset(self) -> None:
         self._changed = threading.Condition()

@@ -25,6 +25,7 @@ from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
 from dibs.process.readable import is_readable
+from dibs.system.children import start_detached
 
 log = logging.getLogger("dibs.worker")
 
@@ -175,11 +176,5 @@ class Monitor:
 
     def _spawn(self, descriptor: int) -> subprocess.Popen[bytes]:
         # In its own session, so that Ctrl-C reaches only the host, which decides when the block ends.
-        return subprocess.Popen(
-            [self._python, "-P", "-m", "dibs.worker.embedded", str(descriptor)],
-            pass_fds=[descriptor],
-            start_new_session=True,
-            stdin=subprocess.DEVNULL,
-            cwd=self._directory,
-            env=self._environment,
-        )
+        command = [self._python, "-P", "-m", "dibs.worker.embedded", str(descriptor)]
+        return start_detached(command, [descriptor], directory=self._directory, environment=self._environment)

@@ -11,6 +11,8 @@ import traceback
 from contextlib import suppress
 from typing import Any
 
+from dibs.system.signals import is_stop_blocked
+
 
 def is_replacement() -> bool:
     """Return True if a server has started this process after its boot. An error here would stop the whole server."""
@@ -59,6 +61,6 @@ def _is_uwsgi_recycled(uwsgi: Any) -> bool:
     limit = int(uwsgi.opt.get("max-requests", 0))
     worker = uwsgi.workers()[uwsgi.worker_id() - 1]
     # A stop ends the process inside a signal's handler, where that signal is blocked. Any other exit is a reload.
-    is_stopping = signal.pthread_sigmask(signal.SIG_BLOCK, ()) & {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT}
+    is_stopping = is_stop_blocked()
     is_reloading = uwsgi.masterpid() and worker["status"] != "busy" and not is_stopping
     return bool(is_reloading or 0 < limit <= worker["delta_requests"])

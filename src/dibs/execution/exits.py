@@ -9,6 +9,8 @@ import traceback
 from contextlib import suppress
 from typing import NoReturn
 
+from dibs.system.forks import at_fork
+
 
 class _Forks:
     """Tells a forked child from its parent without the system call of `os.getpid()`."""
@@ -16,7 +18,7 @@ class _Forks:
     def __init__(self) -> None:
         #: One higher in a child than in its parent.
         self.depth = 0
-        os.register_at_fork(after_in_child=self._count)
+        at_fork(after_in_child=self._count)
 
     def _count(self) -> None:
         self.depth += 1

@@ -36,6 +36,7 @@ from dibs.outcome import (
     Run,
     clip_error,
 )
+from dibs.system.identity import host_name
 from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT, one_line
 
@@ -65,7 +66,7 @@ class Unwatched:
     @property
     def worker(self) -> str:
         """The name of this process."""
-        return f"{os.uname().nodename}:{os.getpid()}"
+        return f"{host_name()}:{os.getpid()}"
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call the function."""

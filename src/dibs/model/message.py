@@ -11,6 +11,7 @@ from typing import Any, Protocol
 import msgspec
 
 from dibs.model.headers import read_tags
+from dibs.system.forks import at_fork
 
 #: The middle of the range, which leaves room on both sides.
 DEFAULT_PRIORITY = 4
@@ -152,7 +153,7 @@ class _Ids:
         #: The time of the last id, in ms since 1970, and the prefix for that time.
         self._beginning = 0, ""
         self._ends: list[str] = []
-        os.register_at_fork(after_in_child=self._ends.clear)
+        at_fork(after_in_child=self._ends.clear)
 
     def make(self, now: int | None = None) -> str:
         """Return a new UUIDv7, which sorts by its time `now` (ms since 1970). Thread-safe."""

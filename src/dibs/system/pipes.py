@@ -17,7 +17,7 @@ CAN_TAKE_TURNS = sys.platform == "linux"
 #: A write of at most this size is never interleaved with another, and does not block after `has_room`.
 ATOMIC_BYTES = select.PIPE_BUF
 #: The values for `set_mark` other than 0.
-MARKS = (signal.SIGURG, signal.SIGWINCH)
+MARKS = (signal.SIGURG, signal.SIGWINCH, signal.SIGCHLD)
 
 
 def has_room(descriptor: int, timeout: float) -> bool:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import io
 import logging
 import os
-import signal
 import stat
 import sys
 from _thread import RLock  # bound, like `sleep`, before gevent can patch it
@@ -31,9 +30,9 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.00005, 0.005
 _NEXT, _WRITING = 0, 1
 #: The marks while a line is partly written. If its writer is killed, the next one ends the line. They alternate, so
 #: that waiting writers see progress.
-_IN_LINE = pipes.MARKS
+_IN_LINE = pipes.MARKS[:2]
 #: The mark after output without a final line break, such as a progress bar. A JSON line then starts a new line.
-_OPEN_LINE = signal.SIGCHLD
+_OPEN_LINE = pipes.MARKS[2]
 #: The bytes of an unfinished line that a stream holds back. `print` writes the text and its line break separately.
 _HELD_BYTES = 16 * 2**20
 _DROPPED = "output was dropped because its reader stalled lines=%d"

@@ -23,6 +23,7 @@ from dibs.brokers.sqlite.errors import translate
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BadURL, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done
+from dibs.system.mounts import filesystem_of
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
@@ -479,7 +480,7 @@ def test_the_wal_does_not_grow_with_what_an_app_writes_on_the_connection_that_it
     ],
 )
 def test_the_file_system_is_that_of_the_longest_mount_point(mountinfo: str, kind: str) -> None:
-    assert filesystem.filesystem_of(Path("/data/app"), mountinfo) == kind
+    assert filesystem_of(Path("/data/app"), mountinfo) == kind
 
 
 def test_a_network_file_system_is_refused_unless_told_otherwise(
@@ -487,7 +488,7 @@ def test_a_network_file_system_is_refused_unless_told_otherwise(
 ) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text("24 1 8:1 / / rw - nfs4 host:/x rw\n")
-    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+    monkeypatch.setattr("dibs.system.mounts._MOUNTS", mounts)
 
     with pytest.raises(StoreUnusable, match=r"nfs4 file system.*unsafe_fs=1"):
         world.open().send([job("a")])
@@ -508,7 +509,7 @@ def test_a_network_file_system_is_refused_unless_told_otherwise(
 def test_a_folder_of_the_host_is_refused_with_the_way_out(world, monkeypatch, tmp_path, kind, way_out):
     mounts = tmp_path / "mountinfo"
     mounts.write_text(f"24 1 8:1 / / rw - {kind} host rw\n")
-    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+    monkeypatch.setattr("dibs.system.mounts._MOUNTS", mounts)
 
     with pytest.raises(StoreUnusable, match=f"{kind} file system.*{way_out}"):
         world.open().send([job("a")])
@@ -521,7 +522,7 @@ def test_a_file_that_is_mounted_without_its_directory_is_refused_unless_told_oth
     world = SqliteWorld(tmp_path / "my data")
     mounts = tmp_path / "mountinfo"
     mounts.write_text(f"30 24 8:1 /dibs.db {tmp_path}/my\\040data/dibs.db rw - ext4 /dev/sda rw\n")
-    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+    monkeypatch.setattr("dibs.system.mounts._MOUNTS", mounts)
 
     with closing(world.open()) as broker, pytest.raises(StoreUnusable, match=r"mounted by itself.*unsafe_fs=1"):
         broker.send([job("a")])

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from dibs.brokers import connect
-from dibs.brokers.sqlite import diagnostics, filesystem
+from dibs.brokers.sqlite import diagnostics
 from dibs.model.url import of_file
 from dibs.tools.doctor.finding import Finding
 from tests.support.rooted import as_root
@@ -143,7 +143,7 @@ def test_a_network_file_system_is_a_problem(world: SqliteWorld, monkeypatch: pyt
     # None can be mounted here: the system's own table is replaced by one that says it is.
     mounts = world.path.with_name("mounts")
     mounts.write_text(f"30 1 0:30 / {world.path.parent} rw - nfs4 server:/export rw\n")
-    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+    monkeypatch.setattr("dibs.system.mounts._MOUNTS", mounts)
 
     told = findings(world)["network-filesystem"]
 
@@ -156,7 +156,7 @@ def test_a_file_that_is_mounted_without_its_directory_is_a_problem(
 ) -> None:
     mounts = world.path.with_name("mounts")
     mounts.write_text(f"30 1 8:1 /dibs.db {world.path} rw - ext4 /dev/sda rw\n")
-    monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
+    monkeypatch.setattr("dibs.system.mounts._MOUNTS", mounts)
 
     told = findings(world)
 

@@ -18,7 +18,7 @@ import msgspec
 
 from dibs.brokers.sqlite import counts, migration
 from dibs.brokers.sqlite.errors import is_corrupt, translate
-from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, find_filesystem, is_shared
+from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, is_shared
 from dibs.brokers.sqlite.liveness import HELD, Liveness, Worker, examine, lock_path, receipts_of
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
@@ -26,6 +26,7 @@ from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
 from dibs.system.files import disk_space
+from dibs.system.mounts import find_filesystem
 from dibs.system.processes import is_stopped
 
 #: Seconds to wait for a process that has locked the file.

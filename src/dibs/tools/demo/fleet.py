@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from types import TracebackType
 
+from dibs.system.signals import KILL
 from dibs.tools.harness.event_log import environment
 from dibs.tools.harness.process import Process
 
@@ -40,7 +41,7 @@ class Fleet:
     @property
     def is_alive(self) -> bool:
         """Whether all workers that were not killed are still running."""
-        return all(worker.code in (None, -signal.SIGKILL) for worker in self._workers)
+        return all(worker.code in (None, -KILL) for worker in self._workers)
 
     def start(self) -> None:
         """Start one more worker: one executor with one slot."""
@@ -51,14 +52,14 @@ class Fleet:
 
     def kill(self, number: int) -> None:
         """Kill only a worker's supervisor (SIGKILL). The worker itself must ensure that its executor dies too."""
-        self._workers[number - 1].signal(signal.SIGKILL)
+        self._workers[number - 1].signal(KILL)
 
     def stop(self) -> bool:
         """Stop all workers (SIGTERM) and wait for them. Return True if they shut down cleanly."""
         for worker in self._workers:
             worker.signal(signal.SIGTERM)
         deadline = time.monotonic() + _TIMEOUT
-        return all(worker.wait(deadline - time.monotonic()) in (0, -signal.SIGKILL) for worker in self._workers)
+        return all(worker.wait(deadline - time.monotonic()) in (0, -KILL) for worker in self._workers)
 
     def said(self) -> str:
         """Return the workers' output, for error reports."""

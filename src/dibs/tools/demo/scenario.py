@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import signal
 import sys
 import tempfile
@@ -19,6 +18,8 @@ from dibs.brokers.url import scheme_of
 from dibs.errors import UsageError
 from dibs.model.selection import EVERY
 from dibs.model.url import of_file
+from dibs.system.processes import is_running, open_paths
+from dibs.system.signals import HANG_UP
 from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE, app, work
@@ -83,7 +84,7 @@ def _signals_as_exit() -> Iterator[None]:
         del frame
         sys.exit(128 + number)
 
-    former = {number: signal.signal(number, leave) for number in (signal.SIGTERM, signal.SIGHUP)}
+    former = {number: signal.signal(number, leave) for number in (signal.SIGTERM, HANG_UP)}
     try:
         yield
     finally:
@@ -230,7 +231,7 @@ class _Play:
 
     def _is_tree_gone(self) -> bool:
         pids = {event.pid for event in self._events if event.number == self._kill.worker}
-        return not any(_is_running(pid) for pid in pids)
+        return not any(is_running(pid) for pid in pids)
 
     def _clean_up(self) -> None:
         """Empty the queue. The workers are stopped first, so that they requeue the jobs that they hold."""
@@ -298,24 +299,5 @@ def _count(broker: Broker) -> int:
 
 
 def _descriptors_below(path: str | None) -> list[str]:
-    """Return the paths of a file and its companions that this process still has open, if /proc is available."""
-    folder = Path("/proc/self/fd")
-    if path is None or not folder.exists():
-        return []
-    names = []
-    for descriptor in folder.iterdir():
-        try:
-            names.append(str(descriptor.readlink()))
-        except FileNotFoundError:
-            continue  # the descriptor of the listing itself
-    return [name for name in names if name.startswith(path)]
-
-
-def _is_running(pid: int) -> bool:
-    """Return True if a process is running. A zombie that has not been reaped does not count."""
-    try:
-        os.kill(pid, 0)
-        status = Path(f"/proc/{pid}/stat")
-        return not status.exists() or status.read_text().rpartition(")")[2].split()[0] != "Z"
-    except (ProcessLookupError, FileNotFoundError):
-        return False
+    """Return the paths of a database and the files beside it that this process is known to have open."""
+    return [] if path is None else [name for name in open_paths() if name.startswith(path)]

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 from dibs.model.facts import FileFacts, StoreFacts
 from dibs.model.url import of_file
+from dibs.system.identity import user_id
 from dibs.text.commands import shell, url_setting
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
@@ -158,10 +158,10 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
 
 def _grant(file: FileFacts) -> str:
     """Return how this user gets access to a file."""
-    if file.owner == os.geteuid():
+    if file.owner == user_id():
         return f"chmod u+rwX {shell(file.path)}*"  # SQLite creates -wal and -shm with the mode of the database
     if file.owner == 0:
-        return f"sudo chown -R {os.geteuid()} {shell(file.path)}*  # root owns it"
+        return f"sudo chown -R {user_id()} {shell(file.path)}*  # root owns it"
     return f"run dibs as user {file.owner}, who owns it"
 
 

@@ -56,7 +56,7 @@ class EventWriter:
     @cached_property
     def _descriptor(self) -> int:
         path = self.directory / f"{os.getpid()}-{time.monotonic_ns()}.jsonl"
-        return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
 
     def write(self, kind: str, *jobs: str, run: str = "") -> None:
         """Append an event for each of these jobs. Without jobs, append one event that has no job.

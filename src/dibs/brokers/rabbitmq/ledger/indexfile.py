@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import hashlib
 import os
 import re
@@ -12,6 +11,7 @@ import sqlite3
 from pathlib import Path
 
 from dibs.model.url import Address
+from dibs.system.locks import try_lock
 from dibs.text.escaping import trimmed
 
 #: The format of an index. Each has its own default path, so that two versions of dibs do not rebuild it in turns.
@@ -85,10 +85,8 @@ class IndexLock:
             return True
         self.release()
         self._path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(self._path, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        descriptor = os.open(self._path, os.O_CREAT | os.O_RDWR, 0o600)
+        if not try_lock(descriptor):
             os.close(descriptor)
             return False
         self._descriptor = descriptor

@@ -5,7 +5,6 @@ A delivery arrives, is taken by the worker, and leaves when the worker settles i
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections import deque
@@ -15,6 +14,7 @@ from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.errors import DibsError
 from dibs.model.message import Delivery
+from dibs.system.polling import Waker
 
 
 class Mailbox:
@@ -23,9 +23,8 @@ class Mailbox:
     def __init__(self, control: ControlState | None) -> None:
         self._control = control
         self._lock = threading.Lock()
-        self.read_end, self._write_end = os.pipe()
-        os.set_blocking(self.read_end, False)
-        os.set_blocking(self._write_end, False)
+        self._waker = Waker()
+        self.read_end = self._waker.fileno()
         self._is_readable = False
         #: Deliveries that the worker has not taken, with their time of arrival.
         self._arrived: deque[tuple[float, Delivery]] = deque()
@@ -51,7 +50,7 @@ class Mailbox:
         with self._lock:
             if self._is_readable:
                 self._is_readable = False
-                os.read(self.read_end, 64)
+                self._waker.clear()
             if self._error is not None:
                 raise self._error
             deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
@@ -172,13 +171,12 @@ class Mailbox:
         """Close the descriptors."""
         with self._lock:
             self._is_readable = True  # an I/O thread that outlives the consumer must not write to them
-        os.close(self.read_end)
-        os.close(self._write_end)
+        self._waker.close()
 
     def _wake(self) -> None:
         if not self._is_readable:
             self._is_readable = True
-            os.write(self._write_end, b"n")
+            self._waker.wake()
 
     def _find_cancelled(self, deliveries: Iterable[Delivery]) -> dict[HeldMessage, Delivery]:
         if self._control is None or not self._control.cancels:

@@ -23,6 +23,7 @@ from dibs.django.application import DjangoApp
 from dibs.django.config import is_dibs, is_test_run, project_directory, settings_module
 from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
+from dibs.system.children import replace_process
 
 _DIBS = (sys.executable, "-P", "-m", "dibs")
 #: Read by `dibs.text.commands`.
@@ -89,7 +90,7 @@ class Command(BaseCommand):
             connections.close_all()
             if directory is not None:
                 os.chdir(directory)
-            os.execve(sys.executable, [*_DIBS, *words], environment)  # noqa: S606
+            replace_process([*_DIBS, *words], environment)
         out, errors = (subprocess.PIPE if options.get(name) else None for name in ("stdout", "stderr"))
         ran = subprocess.run(
             [*_DIBS, *words], env=environment, cwd=directory, stdout=out, stderr=errors, text=True, check=False
