@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Literal, ParamSpec, Protocol, TypeVar, Unpack
 
-from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.brokers.contract import Broker, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
 from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
-from dibs.errors import BadOption, BrokerBusy, LedgerUnavailable, UnknownQueue
+from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name
 from dibs.model.selection import EVERY, Selection
@@ -49,16 +49,13 @@ class Control:
                 workers. If the app has none, dibs takes the names from the ledger.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
+        from dibs.client.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
+
         if self._is_empty():
             return []
-        broker = self._app.broker
-        wanted = known_queues(broker, self._app.queue_names.union(check_text("queue", name) for name in names))
-        if workers is None:
-            try:
-                workers = self.workers()
-            except (BrokerBusy, LedgerUnavailable):  # the broker's own count of consumers is used
-                workers = []
-        return attended(broker.queues(wanted.union(*(worker.queues for worker in workers))), workers)
+        wanted = self._app.queue_names.union(check_text("queue", name) for name in names)
+        roll_call = None if workers is None else RollCall(workers=list(workers))
+        return gather_status(self._app.broker, wanted, roll_call=roll_call).queues
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""

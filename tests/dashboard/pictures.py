@@ -14,10 +14,11 @@ from playwright.sync_api import sync_playwright
 
 from dibs import Dibs
 from dibs.brokers.contract import QueueInfo
+from dibs.client.status import StatusSnapshot
 from dibs.dashboard.access import Access
 from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
-from dibs.dashboard.source import DataSource, StatusBoard
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
@@ -59,7 +60,7 @@ class Shop(DataSource):
             self._work("web-2:3388", 4, _WEB, since=back),
         ]
 
-    def board(self) -> StatusBoard:
+    def board(self) -> StatusSnapshot:
         """Return four queues and three workers."""
         counts = (("default", 37, 7, 3), ("mail", 4, 5, 2), ("reports", 3, 2, 0), ("webhooks", 0, 10, 4))
         queues = [
@@ -74,7 +75,7 @@ class Shop(DataSource):
             )
             for name, ready, delayed, dead in counts
         ]
-        return StatusBoard(at=self._now, location="/srv/shop/dibs.db", queues=queues, workers=self._workers)
+        return StatusSnapshot(at=self._now, location="/srv/shop/dibs.db", queues=queues, workers=self._workers)
 
     def minutes(self, since: int) -> list[Minute]:
         """Return an hour with a slow quarter in it."""

@@ -159,13 +159,10 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
 
 
 def find_workers(app: Dibs) -> list[WorkerInfo] | None:
-    """Return those that are alive; None: this broker can't tell, or not during an alarm."""
-    from dibs.errors import BrokerBusy, LedgerUnavailable  # noqa: PLC0415
+    """Return the live workers, or None without a ledger and during an alarm."""
+    from dibs.client.status import call_roll  # noqa: PLC0415
 
-    try:
-        return app.control.workers()
-    except (BrokerBusy, LedgerUnavailable):
-        return None
+    return call_roll(app.broker).known_workers
 
 
 def has_terminal() -> bool:

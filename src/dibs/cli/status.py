@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from dibs.cli.arguments import add_broker, add_json, find_workers, open_app, print_json, read_queue, require_queues
+from dibs.cli.arguments import add_broker, add_json, open_app, print_json, read_queue, require_queues
 from dibs.cli.formatting import count
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
@@ -38,6 +38,9 @@ JSON output (null means that the broker cannot count it):
   workers, queues                their numbers
   ready, running, delayed, dead  numbers of jobs
   paused, without_consumers      lists of queue names
+
+On RabbitMQ, running comes from the workers, which list at most 100 jobs per
+executor.
 """
 
 
@@ -86,10 +89,12 @@ def _can_store(app: Dibs) -> bool:
 
 
 def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
-    workers = find_workers(app)
+    from dibs.client.status import gather_app_status  # noqa: PLC0415
+
     wanted = set(names) or set(app.queue_names)
     require_queues(app, wanted)
-    found = {info.name: info for info in app.control.queues(*wanted, workers=workers or ())}
+    snapshot = gather_app_status(app, names)
+    found, workers = {info.name: info for info in snapshot.queues}, snapshot.known_workers
     for name in names:
         if name not in found and name not in app.queue_names:
             hint = did_you_mean(name, set(found).union(*(worker.queues for worker in workers or ())) - {name})
@@ -103,12 +108,12 @@ def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
             info.name for info in shown if not info.consumers and (info.ready or info.running or info.delayed)
         ]
     return {
-        "broker": app.broker.location,
+        "broker": snapshot.location,
         "ok": not unattended and (bool(meant) or bool(workers)),
         "workers": None if workers is None else len(workers),
         "queues": len(meant),
         "ready": sum(info.ready for info in shown),
-        "running": _sum([info.running for info in shown]),
+        "running": _sum([snapshot.running(info) for info in shown]),
         "delayed": _sum([info.delayed for info in shown]),
         "dead": sum(info.dead for info in shown),
         "paused": [info.name for info in shown if info.is_paused],

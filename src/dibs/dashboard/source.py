@@ -14,19 +14,18 @@ from typing import TYPE_CHECKING, Unpack
 
 import msgspec
 
-from dibs.brokers.contract import Broker, CancelAnswer, QueueInfo
+from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.client.limits import read_limits
 from dibs.client.schedules import Schedules
 from dibs.client.search import DeadFilters, JobFilters, select_dead
+from dibs.client.status import StatusSnapshot, gather_app_status
 from dibs.client.tag_hints import explain_no_match
 from dibs.client.terms import parse_search
 from dibs.control import Control
-from dibs.errors import BadOption, BrokerBusy, BrokerError, LedgerUnavailable
+from dibs.errors import BadOption, BrokerBusy, BrokerError
 from dibs.functions.function import signature_of
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
-from dibs.ledger.slots import running
-from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
@@ -49,30 +48,6 @@ _MINUTES = 60
 _TASKS_FRESH = 30.0
 
 
-class StatusBoard(msgspec.Struct, frozen=True, kw_only=True):
-    """How the queues are at one moment."""
-
-    at: int
-    location: str
-    queues: list[QueueInfo]
-    workers: list[WorkerInfo]
-    #: Why the ledger can't be asked; None: it can.
-    no_ledger: str | None = None
-    #: Why nobody can tell who is at work; None: `workers` are all there are.
-    no_workers: str | None = None
-
-    @property
-    def dead(self) -> int:
-        """How many dead letters there are in all queues."""
-        return sum(queue.dead for queue in self.queues)
-
-    def running(self, queue: QueueInfo) -> int | None:
-        """Return how many jobs of a queue run: those that workers tell of, where the broker can't count them."""
-        if queue.running is not None or self.no_workers:
-            return queue.running
-        return sum(job.queue == queue.name for worker in self.workers for job in running(worker))
-
-
 class DataSource:
     """The broker and the ledger of one app, as the pages need them."""
 
@@ -82,7 +57,7 @@ class DataSource:
         self._lock = threading.Lock()
         #: The last board, if there is one. When something is changed from here another list takes this one's place:
         #: what a look finds that began before is not to be shown.
-        self._last: list[StatusBoard] = []
+        self._last: list[StatusSnapshot] = []
         #: Until when it is good enough, as `time.monotonic` says, and how long it took.
         self._fresh_until = 0.0
         self._took = 0.0
@@ -150,7 +125,7 @@ class DataSource:
             return f"The broker has not answered for {seconds:.0f} seconds."
         return f"Reading the ledger for the first time: {read / total:.0%} of {total:,} records."
 
-    def board(self) -> StatusBoard:
+    def board(self) -> StatusSnapshot:
         """Return how the queues are, or were a moment ago.
 
         Raises:
@@ -173,7 +148,7 @@ class DataSource:
         for cached in (self.limits, self.schedule_list, self.schedule_metrics):
             cached.forget()
 
-    def ready_since(self, board: StatusBoard) -> dict[str, int]:
+    def ready_since(self, board: StatusSnapshot) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready, as far as the ledger knows."""
         names = [queue.name for queue in board.queues if queue.ready]
         return self.ledger.ready_since(names) if names and not board.no_ledger else {}
@@ -288,39 +263,21 @@ class DataSource:
         finally:
             self._is_counting = False
 
-    def _look(self) -> StatusBoard:
+    def _look(self) -> StatusSnapshot:
         began, last = time.monotonic(), self._last
-        broker = self._app.broker
-        workers, no_ledger, no_workers = _workers(self.control)
-        if not (self._app.queue_names or broker.capabilities.lists_queues or no_ledger):
-            self._catch_up()  # the names of the queues come from the ledger
-        queues = self.control.queues(workers=workers)
-        now = now_ms()
-        depths = {queue.name: queue.ready + (queue.delayed or 0) for queue in queues}
-        start = now - now % MINUTE
+        board = gather_app_status(self._app, read_ledger=self._read_queue_names)
+        depths = {queue.name: queue.ready + (queue.delayed or 0) for queue in board.queues}
+        start = board.at - board.at % MINUTE
         if self._depths and self._depths[-1][0] == start:
             self._depths.pop()
         self._depths.append((start, depths))
-        board = StatusBoard(
-            at=now,
-            location=broker.location,
-            queues=queues,
-            workers=workers,
-            no_ledger=no_ledger,
-            no_workers=no_workers,
-        )
         last[:] = [board]
         ended = time.monotonic()
         self._took = ended - began
         self._fresh_until = ended + min(max(_FRESH, _SHARE * self._took), _STALE / 2)
         return board
 
-
-def _workers(control: Control) -> tuple[list[WorkerInfo], str | None, str | None]:
-    """Return who is at work; why the ledger can't be asked, and why the workers can't, where that is so."""
-    try:
-        return control.workers(), None, None
-    except LedgerUnavailable as error:
-        return [], str(error), str(error)
-    except BrokerBusy as error:
-        return [], None, str(error)
+    def _read_queue_names(self) -> None:
+        """Catch up with the ledger if the names of the queues must come from it."""
+        if not (self._app.queue_names or self.broker.capabilities.lists_queues):
+            self._catch_up()

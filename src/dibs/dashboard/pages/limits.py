@@ -12,7 +12,7 @@ def look(source: DataSource, query: Query) -> Shown:
     """Return the limits and the warnings about them."""
     del query
     board, report = source.board(), source.limits.get()
-    findings = list(check_gate(report, None if board.no_workers else board.workers))
+    findings = list(check_gate(report, board.known_workers))
     return {"board": board, "limits": report.limits, "findings": findings, "now": now_ms()}
 
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Literal
 
+from dibs.client.status import StatusSnapshot
 from dibs.dashboard.charts import Chart, Series, bars, lines, spark
 from dibs.dashboard.hour import Hour
 from dibs.dashboard.page import PageSpec, Query, Shown
-from dibs.dashboard.source import DataSource, StatusBoard
+from dibs.dashboard.source import DataSource
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.dashboard.wording import duration, number
 from dibs.ledger.slots import busy
@@ -104,7 +105,7 @@ def _depth(hour: Hour) -> Chart:
     )
 
 
-def _rows(board: StatusBoard, hour: Hour) -> list[Shown]:
+def _rows(board: StatusSnapshot, hour: Hour) -> list[Shown]:
     by_queue, rows = hour.by_queue(), []
     for queue in board.queues:
         own = by_queue.get(queue.name) or Hour((), hour.starts[-1])
@@ -121,7 +122,7 @@ def _rows(board: StatusBoard, hour: Hour) -> list[Shown]:
     return rows
 
 
-def _timeline(source: DataSource, board: StatusBoard, query: OverviewQuery) -> Timeline:
+def _timeline(source: DataSource, board: StatusSnapshot, query: OverviewQuery) -> Timeline:
     span = _SPANS[query.span]
     past = source.runs(board.at - span, limit=_RUNS)
     return lay_out(past, board.workers, span=span, now=board.at)

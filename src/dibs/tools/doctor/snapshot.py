@@ -10,6 +10,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.gate import GateReport
 from dibs.client.schedule_report import describe
+from dibs.client.status import RollCall, call_roll, gather_status
 from dibs.errors import AccessRefused, BrokerError
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
@@ -132,7 +133,7 @@ def gather(
         has_gated_tasks=has_gated_tasks,
         declared=schedules,
     )
-    for ask in (_ask_queues, _ask_workers, _ask_gate, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
+    for ask in (_ask_workers, _ask_queues, _ask_gate, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
@@ -143,7 +144,9 @@ def gather(
 def _ask_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     if not scene.facts.has_queues:
         return scene
-    return msgspec.structs.replace(scene, queues=broker.queues(names))
+    # Discovery would read the ledger without a time limit. `_ask_former_queues` adds the queues with waiting jobs.
+    status = gather_status(broker, names, roll_call=RollCall(workers=scene.workers), discovers_queues=False)
+    return msgspec.structs.replace(scene, queues=status.queues)
 
 
 def _ask_former_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
@@ -157,10 +160,14 @@ def _ask_workers(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
     if not scene.facts.has_workers:
         return scene
     try:
-        return msgspec.structs.replace(scene, workers=broker.ledger.workers())
-    except BrokerError as error:  # otherwise the checks would conclude that no worker answers
-        facts = msgspec.structs.replace(scene.facts, has_workers=False)
-        return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, str(error)])
+        roll_call = call_roll(broker)
+    except BrokerError as error:  # any error is a finding here
+        roll_call = RollCall(no_workers=str(error))
+    if roll_call.no_workers is None:
+        return msgspec.structs.replace(scene, workers=roll_call.workers)
+    # Otherwise the checks would conclude that no worker answers.
+    facts = msgspec.structs.replace(scene.facts, has_workers=False)
+    return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, roll_call.no_workers])
 
 
 def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:

@@ -8,7 +8,7 @@ import msgspec
 
 from dibs.brokers.contract import QueueInfo
 from dibs.client.terms import format_tags
-from dibs.ledger.slots import busy
+from dibs.ledger.slots import busy, running
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.tools.top import wording
 from dibs.tools.top.cells import Span, StyledLine, fit, left, one_line, right, width_of
@@ -138,9 +138,7 @@ def _workers(view: View, width: int) -> PaneContent:
     made: list[Row] = []
     for worker in found:
         made.append(_worker(worker, view, room, slots))
-        jobs = [job for executor in worker.executors for job in executor.running]
-        # The right to start is given oldest first: what is beyond the slots is held ahead, about to run.
-        begun = sorted(jobs, key=lambda job: job.since)[: worker.slots]
+        begun = sorted(running(worker), key=lambda job: job.since)
         made += [_running(job, worker, view.now, width) for job in begun]
     return PaneContent(
         "WORKERS",

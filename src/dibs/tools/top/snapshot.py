@@ -8,8 +8,8 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
+from dibs.client.status import gather_app_status
 from dibs.client.tag_hints import explain_no_match
-from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
@@ -98,36 +98,35 @@ class Rates(msgspec.Struct, frozen=True):
 def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnapshot:
     """Query everything that is shown, including the jobs with these tags."""
     broker, page = app.broker, Page([], None)
-    workers: Sequence[WorkerInfo] = ()
     failures: Sequence[Failed] = ()
     minutes: Sequence[Minute] = ()
-    has_ledger, has_workers, note = True, True, ""
-    try:
-        try:
-            workers = app.control.workers()
-        except BrokerBusy as error:  # an alarm: all else can be told
-            has_workers, note = False, str(error)
+
+    def read_ledger() -> None:
+        nonlocal page, failures, minutes
         if tags:
             page = app.jobs(tags=tags, limit=_ROWS, timeout=0)
-            note = note or ("" if page.jobs else explain_no_match(tags, app.jobs))
         failures = [_failed(failure) for failure in broker.ledger.failures(limit=_ROWS)]
         minutes = broker.ledger.minutes(now() - _BACK)
-    except LedgerUnavailable as error:
-        has_ledger, note = False, f"Workers and failures are unavailable: {error}"
-    queues = app.control.queues(workers=workers)
-    if not (queues or app.queue_names) and not broker.capabilities.lists_queues and not note:
+
+    status = gather_app_status(app, read_ledger=read_ledger)
+    note = status.no_workers or ""
+    if status.no_ledger is not None:
+        note = f"Workers and failures are unavailable: {status.no_ledger}"
+    if tags and not page.jobs and not note:
+        note = explain_no_match(tags, app.jobs)
+    if not (status.queues or app.queue_names) and not broker.capabilities.lists_queues and not note:
         note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
     return TopSnapshot(
         at=now(),
-        queues=queues,
-        workers=workers,
+        queues=[msgspec.structs.replace(queue, running=status.running(queue)) for queue in status.queues],
+        workers=status.workers,
         failures=failures,
         tags=tags,
         found=[_found(job) for job in page.jobs],
         has_more=page.next is not None,
         minutes=minutes,
-        has_ledger=has_ledger,
-        has_workers=has_workers,
+        has_ledger=status.no_ledger is None,
+        has_workers=status.no_workers is None,
         note=note,
     )
 

@@ -1,0 +1,125 @@
+"""The status snapshot: a broker's queues and workers, for `dibs status`, `dibs top`, the dashboard and the doctor.
+
+A missing ledger and a RabbitMQ alarm are not errors here. The queues are still counted, and the snapshot says what is
+unknown, and why. Any other `BrokerError` is raised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Protocol
+
+import msgspec
+
+from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.client.connection import LazyBroker
+from dibs.errors import BrokerBusy, LedgerUnavailable
+from dibs.ledger import slots
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import now_ms
+
+
+class _App(Protocol):
+    _connection: LazyBroker
+
+    @property
+    def broker(self) -> Broker: ...
+    @property
+    def queue_names(self) -> frozenset[str]: ...
+
+
+class RollCall(msgspec.Struct, frozen=True, kw_only=True):
+    """The live workers, or the reason why they are unknown."""
+
+    workers: list[WorkerInfo] = []
+    #: Why the workers are unknown. None: `workers` is complete.
+    no_workers: str | None = None
+    #: Why the ledger is unavailable. None: it is available.
+    no_ledger: str | None = None
+
+    @property
+    def known_workers(self) -> list[WorkerInfo] | None:
+        """The workers, or None if they are unknown."""
+        return self.workers if self.no_workers is None else None
+
+
+class StatusSnapshot(RollCall, frozen=True, kw_only=True):
+    """The queues and workers at one moment."""
+
+    #: In ms since 1970.
+    at: int
+    location: str
+    #: Sorted by name. Use `running` for the number of running jobs.
+    queues: list[QueueInfo]
+
+    @property
+    def dead(self) -> int:
+        """The number of dead letters in all queues."""
+        return sum(queue.dead for queue in self.queues)
+
+    def running(self, queue: QueueInfo) -> int | None:
+        """Return the number of a queue's running jobs, or None if it is unknown.
+
+        If the broker cannot count them, the workers' reports are used. They list at most 100 jobs per executor.
+        """
+        if queue.running is not None or self.no_workers is not None:
+            return queue.running
+        return sum(job.queue == queue.name for worker in self.workers for job in slots.running(worker))
+
+
+def gather_app_status(
+    app: _App, names: Iterable[str] = (), *, read_ledger: Callable[[], None] | None = None
+) -> StatusSnapshot:
+    """Call `gather_status` for an app's queues and these. A default file that does not exist yet counts as empty."""
+    if app._connection.is_default_missing():  # noqa: SLF001 -- not part of the public interface
+        return StatusSnapshot(at=now_ms(), location=app.broker.location, queues=[])
+    return gather_status(app.broker, app.queue_names.union(names), read_ledger=read_ledger)
+
+
+def gather_status(
+    broker: Broker,
+    names: Collection[str],
+    *,
+    roll_call: RollCall | None = None,
+    read_ledger: Callable[[], None] | None = None,
+    discovers_queues: bool = True,
+) -> StatusSnapshot:
+    """Ask for the workers once, then count the queues once.
+
+    Args:
+        broker: the broker to query.
+        names: the queues to look for. A broker that can list its queues reports all of them.
+        roll_call: the result of `call_roll`, if the caller has it. The workers are then not asked again.
+        read_ledger: the caller's own queries, which are skipped without a ledger. They may take minutes, so they run
+            before the queues are counted. A `LedgerUnavailable` from them becomes `no_ledger`.
+        discovers_queues: also look for the workers' queues, and for those in the ledger if `names` is empty.
+    """
+    if roll_call is None:
+        roll_call = call_roll(broker)
+    workers, no_ledger = roll_call.workers, roll_call.no_ledger
+    if read_ledger is not None and no_ledger is None:
+        try:
+            read_ledger()
+        except LedgerUnavailable as error:
+            no_ledger = str(error)
+    if discovers_queues:
+        names = known_queues(broker, names).union(*(worker.queues for worker in workers))
+    queues = attended(broker.queues(names), workers)
+    return StatusSnapshot(
+        at=now_ms(),
+        location=broker.location,
+        queues=queues,
+        workers=workers,
+        no_workers=roll_call.no_workers,
+        no_ledger=no_ledger,
+    )
+
+
+def call_roll(broker: Broker) -> RollCall:
+    """Ask for the live workers."""
+    try:
+        return RollCall(workers=broker.ledger.workers())
+    except LedgerUnavailable as error:
+        return RollCall(no_workers=str(error), no_ledger=str(error))
+    except BrokerBusy as error:  # an alarm blocks the request to the workers, but no other query
+        return RollCall(no_workers=str(error))
