@@ -1,4 +1,4 @@
-"""What is wrong with what waits: nobody takes it, nobody knows it, or it does not come."""
+"""Findings about waiting jobs: they have no consumer, their task is unknown, or they are stuck or missing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     yield from _unconsumed(scene)
     yield from _unknown(scene)
     yield from _stuck(scene)

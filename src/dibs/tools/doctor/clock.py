@@ -1,4 +1,4 @@
-"""What is wrong with the clocks: of this machine, of the workers and of the server."""
+"""Findings about the clocks of this machine, the workers and the server."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-#: Clocks may differ by so many ms: records are as exact as a second, and on their way for a moment.
+#: The tolerated skew in ms. Records are accurate to a second, and take a moment to arrive.
 _ALLOWED = 5000
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     for worker in scene.workers:
         ahead = max(worker.at, worker.started) - scene.now
         if ahead > _ALLOWED:

@@ -1,4 +1,4 @@
-"""What is wrong with jobs that fail: dead letters, and jobs that kill their executors."""
+"""Findings about failing jobs: dead letters, and jobs that crash their executors."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import MOST_JOBS, DoctorSnapshot
 
 _HOUR = 3600 * 1000
-#: So many dead letters in an hour are worth a look, should they be so many times those of the hour before.
+#: A warning needs at least `_MANY` dead letters in an hour, and more than `_TIMES` times those of the hour before.
 _MANY, _TIMES = 10, 2
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     now = [job for job in scene.dead if (job.ended or 0) > scene.now - _HOUR]
     before = len(scene.dead) - len(now)
-    is_cut = len(scene.dead) == MOST_JOBS  # then nobody has looked further back
+    is_cut = len(scene.dead) == MOST_JOBS  # older dead letters were not read
     if len(now) >= _MANY and len(now) > _TIMES * before and not (is_cut and before):
         (reason, task, queue), most = Counter(
             (job.reason or "unknown", job.task or "plain messages", job.queue) for job in now

@@ -1,4 +1,4 @@
-"""All checks, and their findings in one list."""
+"""Runs all checks, and collects their findings."""
 
 from __future__ import annotations
 
@@ -24,6 +24,6 @@ _CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
 
 
 def diagnose(scene: DoctorSnapshot) -> list[Finding]:
-    """Return what is wrong, the worst first."""
+    """Return the findings, the most severe first."""
     found = [finding for check in _CHECKS for finding in check(scene)]
     return sorted(found, key=lambda finding: SEVERITIES.index(finding.severity))

@@ -1,4 +1,4 @@
-"""What is wrong with an SQLite database, and with what is around it."""
+"""Findings about an SQLite database, its side files and its file system."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 _MIB = 1024 * 1024
-#: Free space below which hand-overs are about to fail, and below which it is time to look.
+#: The free space below which enqueueing is about to fail, and below which a warning is due.
 _FULL, _NARROW = 64 * _MIB, 512 * _MIB
-#: How much of the WAL may wait to be copied: workers and producers do it every 4 MiB.
+#: The most bytes of the WAL that may await a checkpoint. Workers and producers run one every 4 MiB.
 _BACKLOG = 64 * _MIB
-#: From this version on a checkpoint of another program harms nobody (https://sqlite.org/wal.html#walresetbug).
+#: From this version on, another program's checkpoint is safe (https://sqlite.org/wal.html#walresetbug).
 _SAFE_SQLITE = (3, 51, 3)
-#: For people to type, with the shell's quotes.
+#: SQL for the user to run, quoted for the shell.
 _OVER = "\"UPDATE dibs_workers SET boot = 'over' WHERE id = {}\""
-#: A dump of what can be read ends with a rollback. (`.recover` would read more, but fails with Debian's sqlite3.)
+#: The dump of a damaged file ends with a rollback. (`.recover` would read more, but fails with Debian's sqlite3.)
 _GO_ON = "sed 's/^ROLLBACK; -- due to errors$/COMMIT;/'"
 _STRANGE = '"UPDATE dibs_jobs SET state = 0 WHERE state NOT BETWEEN 0 AND 5"'
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     store = scene.facts.store
     if store is None:
         return
@@ -48,7 +48,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
 
 
 def _mend(scene: DoctorSnapshot, store: StoreFacts) -> str:
-    """Return what mends a file that is of no use as it is."""
+    """Return the fix for an unusable file."""
     if store.is_missing:
         return f"{scene.worker_command()}  # creates it; or set {url_setting()} to the right file"
     if store.is_damaged and not store.damage:
@@ -124,7 +124,7 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
                 f"{each.path} belongs to user {each.owner}, the database to user {database.owner}.",
                 f"sudo chown {owned}  # and run all programs as one user",
             )
-    # That everybody may enter a directory says nothing where its files are closed.
+    # A directory that all users may enter is harmless if its files are private.
     is_open = [each for each in store.files if each.mode & 0o006 and each.path != store.run_directory]
     if is_open:
         is_written = any(each.mode & 0o002 for each in is_open)

@@ -1,4 +1,4 @@
-"""One thing that is wrong: what, why it matters, and what mends it."""
+"""A finding: what is wrong, why it matters, and how to fix it."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import msgspec
 from dibs.model.facts import ServerFacts
 from dibs.text.commands import shell
 
-#: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": to be known.
+#: "problem": jobs are lost, stuck or refused, or soon will be. "warning": they may be. "note": information.
 Severity = Literal["problem", "warning", "note"]
-#: The worst first.
+#: The most severe first.
 SEVERITIES: tuple[Severity, ...] = ("problem", "warning", "note")
 #: The most names that a finding lists.
 _NAMED = 10
@@ -32,22 +32,22 @@ def delete_queue(server: ServerFacts, name: str, *, is_empty: bool = False) -> s
     """Return the command that deletes a queue of a RabbitMQ server.
 
     Args:
-        server: which one.
-        name: of the queue.
-        is_empty: have the server see to it that the queue is; quorum queues and streams can't.
+        server: the server that has the queue.
+        name: the queue's name.
+        is_empty: delete the queue only if it is empty. Quorum queues and streams do not support this.
     """
     guard = ["--if-empty"] * is_empty
     return shell("rabbitmqctl", "delete_queue", *guard, "-p", server.virtual_host, name)
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
-    """What is wrong with one thing."""
+    """One problem, warning or note."""
 
-    #: A name for programs, which stays the same.
+    #: A stable identifier for programs.
     name: str
     severity: Severity
     what: str
     why: str
-    #: A command where there is one; else what to do. What has to be done or known before stands in front of it, and
-    #: what else is good to know behind a "#".
+    #: The fix: a command if there is one, or else an instruction. Prerequisites come before the command, and
+    #: remarks follow a "#".
     mend: str

@@ -1,4 +1,4 @@
-"""What is wrong with the record of jobs, and what could not be looked at."""
+"""Findings about the ledger, and about queries that failed."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dibs.model.facts import Difference, ServerFacts
 from dibs.tools.doctor.finding import Finding, delete_queue
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-#: What in a URL limits the ledger, by the argument that it becomes.
+#: The URL options that limit the ledger, by the stream argument that each one sets.
 _OPTIONS = {"x-max-age": "ledger_age", "x-max-length-bytes": "ledger_bytes"}
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     server = scene.facts.rabbitmq
     if server is not None and not server.is_fresh:
         for name in server.missing_streams:

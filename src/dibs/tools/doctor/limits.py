@@ -35,7 +35,7 @@ def check_gate(
     """Yield the reasons why keys and limits may not work.
 
     Args:
-        report: of the gate.
+        report: the gate's report.
         workers: None if they are unknown.
         is_used: the app has unique or limited tasks, which the report may not show while they have no jobs.
     """

@@ -1,6 +1,6 @@
 """Finds jobs that the ledger has listed as ready for a long time, but that are neither in a queue nor at a worker.
 
-RabbitMQ drops jobs for a policy and can hold delayed ones back without telling anybody. AMQP only counts a queue's
+RabbitMQ drops jobs for a policy and can hold delayed ones back without any notice. AMQP only counts a queue's
 messages, so the check compares counts. In doubt it counts too few missing jobs.
 """
 
@@ -15,11 +15,11 @@ from dibs.brokers.contract import Broker, QueueInfo
 from dibs.ledger.job_info import JobInfo, JobSelection
 from dibs.ledger.snapshot import WorkerInfo
 
-#: A job is overdue once it has been ready for so many ms.
+#: A job is overdue once it has been ready for this many ms.
 _LATE = 60_000
 #: The most ready jobs of a queue that are compared, and the seconds that listing those of all queues may take.
 _MOST_JOBS, _LONGEST_LISTING = 20_000, 3.0
-#: Seconds before the second look. Workers report once a second.
+#: Seconds before the second comparison. Workers report once a second.
 _PAUSE = 1.1
 
 
@@ -27,7 +27,7 @@ class MissingJobs(msgspec.Struct, frozen=True, kw_only=True):
     """The missing jobs of one queue."""
 
     queue: str
-    #: At least so many are missing.
+    #: A lower bound of the number of missing jobs.
     count: int
     #: The job that has been ready longest. It is certainly missing if `is_queue_empty`.
     oldest: JobInfo
@@ -37,7 +37,7 @@ class MissingJobs(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def waits_since(job: JobInfo) -> int:
-    """Return since when a job that is ready could have been started."""
+    """Return the earliest time at which a ready job could have started."""
     return max(job.enqueued or 0, job.due or 0)
 
 
@@ -65,7 +65,7 @@ def compare(jobs: Iterable[JobInfo], queue: QueueInfo, workers: Sequence[WorkerI
 
 
 def find_overdue(broker: Broker, names: Sequence[str], now: int) -> list[MissingJobs]:
-    """Return the missing jobs of these queues, which are available or deleted. Two looks must agree."""
+    """Return the missing jobs of these queues, which are available or deleted. Two comparisons must agree."""
     first = _look(broker, names, now)
     if not first:
         return []

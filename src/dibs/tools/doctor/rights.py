@@ -1,4 +1,4 @@
-"""What a login lacks in a RabbitMQ server, and the line that gives it."""
+"""Findings about the permissions that a RabbitMQ user lacks, with the command that grants them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     server = scene.facts.rabbitmq
     if server is None:
         return
@@ -38,13 +38,13 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
 
 
 def _is_for_declaring(denial: Denial, server: ServerFacts) -> bool:
-    """Tell whether an app that declares nothing can do without this right."""
+    """Tell whether an app that declares nothing can work without this permission."""
     own = tuple(f"{server.prefix}dibs.{kind}." for kind in ("roll", "reply", "lease", "gate.inbox"))
     return denial.right == "configure" and not denial.name.startswith(own)
 
 
 def _line(scene: DoctorSnapshot, server: ServerFacts) -> str:
-    """Return the command that gives a worker what it needs, and no more."""
+    """Return the command that grants a worker the permissions that it needs, and no more."""
     dibs = re.escape(f"{server.prefix}dibs")
     names = sorted(re.escape(server.prefix + queue) for queue in scene.named)
     queues = f"({'|'.join(names)})" if names else ".*"

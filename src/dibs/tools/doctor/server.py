@@ -1,4 +1,4 @@
-"""What is wrong with a RabbitMQ server: its version, its alarms, the policies of its administrators."""
+"""Findings about a RabbitMQ server: its version, alarms and policies."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from dibs.text.commands import shell
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-#: The oldest version that dibs is tested with, and the first that knows a limit on running times of a queue's own.
+#: The oldest version that dibs is tested with, and the first that supports a consumer timeout per queue.
 _OLDEST, _OWN_LIMIT = (3, 10), (3, 12)
-#: A worker renews its hold after 20 minutes, and looks once a minute. In ms.
+#: In ms. A worker renews a delivery after 20 minutes, and checks for that once a minute.
 _RENEWED = 22 * 60_000
 _RAISE_LIMIT = (
     "rabbitmqctl eval 'application:set_env(rabbit, consumer_timeout, 31536000000).'"
@@ -21,9 +21,9 @@ _RAISE_LIMIT = (
 #: A number of deliveries, or of ms (11 days), that counts as no limit.
 _UNREACHABLE = 10**9
 _COLUMNS = ("name", "arguments", "effective_policy_definition")
-#: So many of the queues that a policy applies to are named.
+#: The most queues that a finding about a policy names.
 _NAMED = 3
-#: What a policy may say that takes jobs away, and how.
+#: The policy keys that can remove jobs, each with its effect.
 _DROPPING = {
     "message-ttl": "jobs that wait longer than {} ms are dropped",
     "expires": "the queue and its jobs are deleted after {} ms without use",
@@ -35,7 +35,7 @@ _DROPPING = {
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     server = scene.facts.rabbitmq
     if server is None:
         return
@@ -78,7 +78,7 @@ def _version(server: ServerFacts) -> Iterator[Finding]:
 
 
 def _limits(server: ServerFacts, limits: Mapping[str, int]) -> Iterator[Finding]:
-    """Tell of limits on running times that strike before workers renew their hold."""
+    """Report consumer timeouts that expire before workers renew their deliveries."""
     for queue, limit in sorted(limits.items()):
         if limit < _RENEWED:
             yield Finding(
@@ -101,7 +101,7 @@ def _lifts_limit(key: str, value: str | int, server: ServerFacts) -> bool:
 
 
 def _policies(policies: Sequence[PolicyFacts], server: ServerFacts) -> Iterator[Finding]:
-    """Tell of each policy once: one of all queues applies to dozens of dibs'."""
+    """Report each policy once, because a policy for all queues matches dozens of dibs' own."""
     harmed: dict[tuple[str, str, str], list[str]] = {}
     own = f"{server.prefix}dibs."
     for policy in sorted(policies, key=lambda policy: policy.queue.startswith(own)):  # the user's queues first

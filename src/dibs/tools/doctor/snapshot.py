@@ -1,4 +1,4 @@
-"""All that the checks look at, gathered once. Changes nothing, and takes a few seconds at the most."""
+"""Gathers the data for all checks once. This changes nothing, and takes at most a few seconds."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
 from dibs.tools.doctor.overdue import MissingJobs, find_overdue, waits_since
 
-#: So many jobs of a kind are looked at, the newest first.
+#: The most jobs of each kind that are read, newest first.
 MOST_JOBS = 1000
-#: Seconds that reading what was recorded may take.
+#: The most seconds for reading the ledger.
 _LONGEST_REFRESH = 3.0
-#: Seconds between two looks at a job that waits though it need not: workers say once a second how they are.
+#: Seconds before a job that seems stuck is checked again. Workers report once a second.
 _PAUSE = 1.1
-#: A job that waits for so many ms while somebody could run it is stuck, should it still do so after the pause.
+#: A job is stuck if it has waited this many ms while a worker could run it, and still waits after the pause.
 _STUCK_AFTER = 60_000
 #: How far back dead letters are counted, in ms.
 _LOOK_BACK = 2 * 3600 * 1000
@@ -37,21 +37,21 @@ _OVER: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
 
 class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """What is known at one moment. Empty where it could not be asked for."""
+    """The data for the checks. A field is empty if it could not be queried."""
 
     facts: Facts
     #: In ms since 1970.
     now: int
-    #: Of the dibs that looks.
+    #: The version of dibs in this process.
     version: str
     #: The app and the URL as the user gave them; suggested commands repeat them.
     app: str | None = None
     url: str | None = None
-    #: The tasks of the app; None: none was named.
+    #: The app's tasks, or None if no app was named.
     tasks: frozenset[str] | None = None
-    #: Queues that the app, or the user, names.
+    #: The queues that the app or the user names.
     named: frozenset[str] = frozenset()
-    #: Whether the app makes queues by itself.
+    #: Whether the app declares its queues.
     may_declare: bool = True
     #: Whether the app has unique or limited tasks.
     has_gated_tasks: bool = False
@@ -61,7 +61,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     workers: list[WorkerInfo] = []
     gate: GateReport = GateReport(limits=[])
     schedules: list[ScheduleInfo] = []
-    #: How many jobs wait, by queue and task.
+    #: The number of waiting jobs, by queue and task.
     backlog: Backlog = Backlog({})
     #: Jobs that are ready or delayed, the newest first.
     waiting: list[JobInfo] = []
@@ -73,9 +73,9 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     dead: list[JobInfo] = []
     #: Jobs that were started in the last two hours.
     started: list[JobInfo] = []
-    #: What could not be asked for, in the broker's words.
+    #: The broker's error for each query that failed.
     troubles: list[str] = []
-    #: How much of the ledger was read before that took too long, and how much there is.
+    #: If reading the ledger timed out: the number of records read, and their total.
     unread: tuple[int, int] | None = None
 
     def may_be_gated(self, job: JobInfo) -> bool:
@@ -104,21 +104,21 @@ def gather(
     schedules: Sequence[Definition] = (),
     is_deep: bool = False,
 ) -> DoctorSnapshot:
-    """Look at everything.
+    """Query the broker for everything that the checks need.
 
     Args:
-        broker: one that may neither create nor declare anything.
-        queues: that the app, or the user, names.
-        tasks: of the app; None: none was named.
-        version: of this dibs.
+        broker: a broker that may neither create nor declare anything.
+        queues: the queues that the app or the user names.
+        tasks: the app's tasks, or None if no app was named.
+        version: the version of dibs in this process.
         app, url: as the user gave them, if at all.
-        may_declare: whether the app makes queues by itself.
+        may_declare: whether the app declares its queues.
         has_gated_tasks: whether the app has unique or limited tasks.
-        schedules: that the app declares.
-        is_deep: look for as long as it takes.
+        schedules: the schedules that the app declares.
+        is_deep: also run the slow checks, however long they take.
 
     Raises:
-        BrokerError: the broker can't be reached.
+        BrokerError: the broker is unreachable.
     """
     facts = broker.examine(queues, is_deep=is_deep)
     scene = DoctorSnapshot(
@@ -217,7 +217,7 @@ def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
         started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
     )
     if not scene.facts.has_workers:
-        return scene  # whether what waits is running already, nobody can say
+        return scene  # without the workers, waiting jobs cannot be told from running ones
     waiting = _jobs(broker, JobSelection(statuses=_WAITING))
     return msgspec.structs.replace(
         scene,
@@ -228,7 +228,7 @@ def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
 
 
 def _ask_overdue(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    """Compare the ledger with the queues, if all that can hold a job could be counted."""
+    """Compare the ledger with the queues, if every place that can hold a job could be counted."""
     server, facts = scene.facts.rabbitmq, scene.facts
     if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
         return scene
@@ -251,10 +251,10 @@ def _jobs(broker: Broker, selection: JobSelection) -> list[JobInfo]:
 
 
 def _find_stuck(scene: DoctorSnapshot, broker: Broker, waiting: Sequence[JobInfo]) -> list[JobInfo]:
-    """Return the oldest job of each queue that waits while a worker is idle there, and still so a moment later."""
+    """Return each queue's oldest job that waits while a worker is idle, if that is still so a moment later."""
     paused = {queue.name for queue in scene.queues if queue.is_paused}
     oldest: dict[str, JobInfo] = {}
-    for job in waiting:  # the newest first: the last one of a queue counts
+    for job in waiting:  # newest first, so a queue's last job is its oldest
         is_old = scene.now - waits_since(job) > _STUCK_AFTER
         if job.status == "ready" and is_old and job.queue not in paused and has_idle(scene.workers, job.queue):
             oldest[job.queue] = job
@@ -277,7 +277,7 @@ def has_idle(workers: Sequence[WorkerInfo], queue: str) -> bool:
 
 
 class _TooLong(Exception):
-    """Reading what was recorded takes longer than a look may."""
+    """Reading the ledger has exceeded `_LONGEST_REFRESH`."""
 
     def __init__(self, read: int, total: int) -> None:
         super().__init__(f"{read} of {total}")

@@ -1,4 +1,4 @@
-"""What is wrong with what there is in a RabbitMQ server: queues in another form, delay levels that are missing."""
+"""Findings about RabbitMQ's topology: queues that were declared differently, and missing delay levels."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dibs.model.names import DEAD_SUFFIX
 from dibs.tools.doctor.finding import Finding, count, delete_queue
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-#: What a queue lacks that has another value of an argument.
+#: The consequence if a queue has a different value for an argument.
 _LACKS = {
     "x-delivery-limit": "The server drops a job after that many deliveries; from RabbitMQ 4.0 on the default is 20.",
     "durable": "The queue and its jobs are lost when the server restarts.",
@@ -19,7 +19,7 @@ _ELSE = "dibs uses it as it is, but would declare it differently on a new server
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     server = scene.facts.rabbitmq
     if server is None:
         return

@@ -1,4 +1,4 @@
-"""What is wrong with the workers."""
+"""Findings about the workers."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
-#: So many workers are named at the most.
+#: The most workers that a finding names.
 _NAMED = 3
 
 
@@ -30,7 +30,7 @@ def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str) -> Ite
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield what is wrong."""
+    """Yield the findings."""
     yield from _stopped_parts(scene.workers)
     others = [worker for worker in scene.workers if worker.version != scene.version]
     if others:

@@ -1,1 +1,1 @@
-"""`dibs top`: a live screen of queues, workers and failures. Costs by the worker and the look, not by the job."""
+"""`dibs top`: live queues, workers and failures. Its cost grows with workers and polls, not with jobs."""

@@ -1,4 +1,4 @@
-"""Text in the cells of a terminal: how wide it is, and made to fit."""
+"""Measures text in terminal columns, and truncates or pads it to fit."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ StyledLine = tuple[Span, ...]
 
 
 def width_of(text: str) -> int:
-    """Return how many columns a terminal takes for it: two for East Asian signs, none for what stands on another."""
+    """Return the text's width in columns. A wide East Asian character takes two, and a combining one takes none."""
     return len(text) if text.isascii() else sum(map(_columns, text))
 
 
@@ -25,12 +25,12 @@ def _columns(sign: str) -> int:
 
 
 def one_line(text: str) -> str:
-    """Return a stranger's text on one line, such that a terminal obeys nothing in it."""
+    """Return untrusted text on one line, with its control characters escaped."""
     return " ".join(visible(text[:2000]).split())
 
 
 def cut(text: str, room: int) -> str:
-    """Return as much of the text as there is room for; an ellipsis says that there was more."""
+    """Truncate the text to `room` columns. An ellipsis marks the cut."""
     if width_of(text) <= room:
         return text
     if room < 1:
@@ -45,19 +45,19 @@ def cut(text: str, room: int) -> str:
 
 
 def left(text: str, room: int) -> str:
-    """Return the text in exactly so many columns, at their left."""
+    """Return the text left-aligned in exactly `room` columns."""
     shown = cut(text, room)
     return shown + " " * (room - width_of(shown))
 
 
 def right(text: str, room: int) -> str:
-    """Return the text in exactly so many columns, at their right."""
+    """Return the text right-aligned in exactly `room` columns."""
     shown = cut(text, room)
     return " " * (room - width_of(shown)) + shown
 
 
 def fit(spans: Iterable[Span], room: int) -> StyledLine:
-    """Return a line no wider than there is room for."""
+    """Return a line of at most `room` columns."""
     fitted: list[Span] = []
     for text, style in spans:
         shown = cut(text, room)

@@ -1,4 +1,4 @@
-"""A view as lines of text: pure, so that it can be looked at without a terminal."""
+"""Renders a view as lines of text. It does no I/O, so it can be tested without a terminal."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from dibs.tools.top.cells import StyledLine, fit, left, one_line
 from dibs.tools.top.panes import PaneContent, Row, body
 from dibs.tools.top.view import PANES, Operation, Pane, View
 
-#: Lower than this, only the pane that is in use is shown.
+#: A screen with fewer lines shows only the active pane.
 _LOW = 14
-#: Lines that are no pane's: two above, two below.
+#: The lines outside the panes: two above and two below.
 _FRAME = 4
-#: Most lines that say what is wrong.
+#: The most lines for an error or a note.
 _NOTICE = 3
-#: Failures in a snapshot: what is above them shall not be pushed off a terminal that can't be drawn on.
+#: The most failures in a printed snapshot. More would scroll the other panes off a dumb terminal.
 _LATEST = 10
-#: Columns left of the panes, for the mark of the row that is chosen.
+#: The columns left of the panes, for the marker of the selected row.
 _MARGIN = 2
 
 _HELP = """\
@@ -66,7 +66,7 @@ def draw(view: View, width: int, height: int) -> list[StyledLine]:
 
 
 def snapshot(view: View, width: int) -> list[StyledLine]:
-    """Return all of it, as many lines as it takes: for a pipe, or a terminal that can't be drawn on."""
+    """Return all panes without a limit on the height, for a pipe or a dumb terminal."""
     lines = [_head(view, width), _summary(view), *_notice(view, width)]
     for pane in PANES:
         shown = body(pane, view, width)
@@ -77,7 +77,7 @@ def snapshot(view: View, width: int) -> list[StyledLine]:
 
 
 def page_rows(height: int) -> int:
-    """Return by how many rows a page is."""
+    """Return the number of rows that PgUp and PgDn move."""
     return max(1, (height - _FRAME) // len(PANES) - 2)
 
 
@@ -113,7 +113,7 @@ def _summary(view: View) -> StyledLine:
 
 
 def _notice(view: View, width: int) -> list[StyledLine]:
-    """Return what is wrong, on as many lines as are worth it."""
+    """Return the lines for the error or note, and for queues whose ready jobs cannot start."""
     note = view.look.note if view.look is not None else ""
     text, style = (view.trouble, "bad") if view.trouble else (note, "warn")
     wrong: list[StyledLine] = [((line, style),) for line in textwrap.wrap(text, width)[:_NOTICE]]
@@ -126,7 +126,7 @@ def _notice(view: View, width: int) -> list[StyledLine]:
 
 
 def _named(what: str, queues: Sequence[QueueInfo], style: str) -> list[StyledLine]:
-    """Return a line with these queues, which may be out of sight below."""
+    """Return a line that names these queues, because their rows may be scrolled out of view."""
     names = ", ".join(f"{one_line(info.name)} ({wording.number(info.ready)} ready)" for info in queues)
     return [((f"{what}: {names}", style),)] if names else []
 
@@ -147,12 +147,12 @@ def _foot(view: View, width: int) -> StyledLine:
 
 
 def question(operation: Operation) -> str:
-    """Return what the user is asked before something is done."""
+    """Return the confirmation prompt of an operation."""
     return _QUESTIONS[operation.verb].format(operation.name)
 
 
 def _panes(view: View, width: int, room: int) -> tuple[list[StyledLine], str]:
-    """Return the lines of all panes, and what there is to say of the row that is chosen."""
+    """Return the lines of all panes, and the details of the selected row."""
     pane = view.state.pane
     shown: tuple[Pane, ...] = PANES if room + _FRAME >= _LOW else (pane,)
     bodies: dict[Pane, PaneContent] = {name: body(name, view, width - _MARGIN) for name in shown}
@@ -167,7 +167,7 @@ def _panes(view: View, width: int, room: int) -> tuple[list[StyledLine], str]:
 
 
 def share(wants: Sequence[int], first: int, room: int) -> list[int]:
-    """Return how many rows each pane gets: what one does not need goes to `first`, then to others."""
+    """Return the number of rows of each pane. Unused rows go to the pane `first`, then to the others."""
     each = max(room, 0) // len(wants)
     given = [min(want, each) for want in wants]
     for place in sorted(range(len(wants)), key=lambda place: place != first):
@@ -196,10 +196,10 @@ def _pane(view: View, pane: Pane, made: PaneContent, height: int, width: int) ->
 
 
 def _title(made: PaneContent, more: str = "") -> str:
-    """Return what stands above a pane's rows, with arrows to those that are out of sight."""
+    """Return a pane's header, with arrows towards the rows that are out of view."""
     return left(f"{made.name} {made.count or ''} {more}", made.room) + made.heads
 
 
 def _lit(line: StyledLine) -> StyledLine:
-    """Return a line as that of the row that is chosen: bold, in its colours."""
+    """Highlight the selected row: make it bold, and keep its colours."""
     return tuple((text, f"{style} title".strip() if style != "dim" else "title") for text, style in line)

@@ -1,4 +1,4 @@
-"""What a key does: a state and a key make the next state, and perhaps an operation. Pure."""
+"""Key bindings: maps a state and a key to the next state and an optional operation. It does no I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from dibs.errors import BadOption
 from dibs.tools.top.panes import Row
 from dibs.tools.top.view import PANES, Cursor, Operation, Pane, UiState
 
-#: By how many rows a key moves the cursor; pages are counted by the caller.
+#: The number of rows that a key moves the cursor. The caller supplies the size of a page.
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1}
 _VERBS: dict[str, tuple[set[str], str]] = {
     "p": ({"pause", "resume"}, "Select a queue to pause or resume (1, ↑↓)."),
@@ -23,13 +23,13 @@ _VERBS: dict[str, tuple[set[str], str]] = {
 def press(
     state: UiState, key: str, rows: Mapping[Pane, Sequence[Row]], page: int
 ) -> tuple[UiState, Operation | None]:
-    """Return what the user is at after a key, and what is to be done now.
+    """Return the state after a key press, and the operation to run, if any.
 
     Args:
-        state: what the user was at.
-        key: its name.
+        state: the state before the key press.
+        key: the key's name.
         rows: the rows of each pane.
-        page: how many rows a page is.
+        page: the number of rows in a page.
     """
     if state.question is not None:
         operation = state.question if key == "y" else None
@@ -84,12 +84,12 @@ def _ask(state: UiState, key: str, rows: Sequence[Row]) -> UiState:
     row = chosen(state, rows)
     if row is None or row.operation is None or row.operation.verb not in verbs:
         return replace(state, said=hint)
-    # The row that was asked about stays chosen, whatever comes above it.
+    # The row in question stays selected, even if new rows appear above it.
     return replace(_choose(state, rows, _place(state, rows)), question=row.operation)
 
 
 def chosen(state: UiState, rows: Sequence[Row]) -> Row | None:
-    """Return the row of the pane in use that is chosen."""
+    """Return the selected row of the active pane."""
     return rows[_place(state, rows)] if rows else None
 
 

@@ -1,4 +1,4 @@
-"""The live screen: draws what the poller saw, and does what keys say."""
+"""The live screen: draws the poller's snapshots, and handles key presses."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from dibs.tools.top.snapshot import TopSnapshot, look, rates, recent
 from dibs.tools.top.terminal import Terminal
 from dibs.tools.top.view import PANES, UiState, View
 
-#: Seconds without a look after which the user is told so.
+#: Seconds without a snapshot before the screen reports that there is no answer.
 _SILENCE = 5.0
-#: Seconds between two looks where there are only two: workers speak once a second.
+#: Seconds between the two snapshots of `peek`. Workers report once a second.
 _GAP = 1.5
 
 
 def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = time.sleep) -> View:
-    """Return what there is to see now. Looks twice, so that it can tell how fast things go."""
+    """Return the current view. It takes two snapshots to measure the rates."""
     first = look(app, tags, now_ms)
     sleep(_GAP)
     last = look(app, tags, now_ms)
@@ -39,7 +39,7 @@ def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = ti
 
 
 class Live:
-    """The screen, until the user quits."""
+    """The interactive screen."""
 
     def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, terminal: Terminal) -> None:
         self._terminal = terminal
@@ -52,7 +52,7 @@ class Live:
         self._poller = Poller(app, tags, interval, terminal.wake)
 
     def run(self) -> None:
-        """Show it until the user quits."""
+        """Show the screen until the user quits."""
         try:
             while not self._state.is_quitting:
                 for news in self._poller.take():
@@ -62,9 +62,9 @@ class Live:
                 for key in self._terminal.read(1.0):
                     self._press(key, size[1])
                     if self._state.question is not None:
-                        break  # what was typed before the question could be seen is no answer to it
+                        break  # keys that were typed before the question appeared must not answer it
         except EOFError:
-            pass  # nobody is there to be shown anything
+            pass  # the terminal is gone
         finally:
             self._poller.close()
 

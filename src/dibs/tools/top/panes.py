@@ -1,4 +1,4 @@
-"""The rows of each pane, as wide as there is room."""
+"""Builds the rows of each pane for a given width."""
 
 from __future__ import annotations
 
@@ -15,46 +15,46 @@ from dibs.tools.top.cells import Span, StyledLine, fit, left, one_line, right, w
 from dibs.tools.top.snapshot import Failed, FoundJob, Rates
 from dibs.tools.top.view import Operation, Pane, View
 
-#: Columns of a bar of progress.
+#: The width of a progress bar.
 _BAR = 10
-#: From this width on, a pane has room for what is good to know besides.
+#: From this width on, a pane has room for more detail.
 _WIDE = 100
-#: Columns of the numbers behind a queue, and behind a worker.
+#: The width of the numbers after a queue's name, and after a worker's name.
 _QUEUE_NUMBERS, _WORKER_NUMBERS = 57, 39
-#: Columns of a worker's slots, unless they need more.
+#: The minimum width of the column "slots".
 _SLOTS = 7
-#: A table is as wide as its names need, and so wide at least: numbers stand near the name that they are about.
+#: The minimum width of a table. It grows only as far as its names need, so that numbers stay near their name.
 _NARROWEST = 78
 
 
 class Row(msgspec.Struct, frozen=True):
     """One row of a pane."""
 
-    #: The same from look to look, and in no other row of its pane.
+    #: Stable across snapshots, and unique in its pane.
     key: str
     line: StyledLine
-    #: All about it, for the line below the panes.
+    #: Shown in the line below the panes while the row is selected.
     detail: str
-    #: What can be done to it.
+    #: The operation that the user can run on the row.
     operation: Operation | None = None
 
 
 class PaneContent(msgspec.Struct, frozen=True):
-    """A pane's rows and what stands above them."""
+    """A pane's header and rows."""
 
     name: str
-    #: Columns of the name, and what stands behind it.
+    #: The width of the name, and the column headings that follow it.
     room: int
     heads: str
     rows: list[Row]
-    #: How many there are of what the pane is about.
+    #: The number of queues, workers, jobs or failures in the pane.
     count: int
-    #: Shown where there are no rows.
+    #: Shown if there are no rows.
     empty: str
 
 
 def body(pane: Pane, view: View, width: int) -> PaneContent:
-    """Return what a pane has to show."""
+    """Return a pane's content."""
     match pane:
         case "queues":
             return _queues(view, width)
@@ -65,17 +65,17 @@ def body(pane: Pane, view: View, width: int) -> PaneContent:
 
 
 def rows(pane: Pane, view: View) -> list[Row]:
-    """Return a pane's rows where it does not matter how wide they are."""
+    """Return a pane's rows, for callers that do not care about their width."""
     return body(pane, view, _WIDE).rows
 
 
 def _none(what: str, *, is_known: bool) -> str:
-    """Return what is shown instead of rows: who can't be asked does not say that there are none."""
+    """Return the text of an empty pane. It must not claim that there are none if the query failed."""
     return f"no {what}" if is_known else f"{what} are unavailable"
 
 
 def _breadth(view: View, width: int) -> int:
-    """Return how wide the tables of queues and workers are: as wide as each other."""
+    """Return the common width of the tables of queues and workers."""
     if view.look is None:
         return width
     queues = [width_of(one_line(info.name)) + 7 * info.is_paused for info in view.look.queues]
@@ -117,7 +117,7 @@ def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: i
 
 
 def _why(info: QueueInfo, workers: Sequence[WorkerInfo]) -> str:
-    """Return why jobs wait in a queue, where that can be told."""
+    """Return why jobs wait in a queue, if that is known."""
     if info.is_paused:
         return " · paused: no job starts until it is resumed"
     if not info.ready:
@@ -171,7 +171,7 @@ def _worker(worker: WorkerInfo, view: View, room: int, slots: int) -> Row:
 
 
 def _filled(spans: Iterable[Span], room: int) -> StyledLine:
-    """Return a line in exactly so many columns."""
+    """Return a line of exactly `room` columns."""
     line = fit(spans, room)
     return (*line, (" " * (room - sum(width_of(text) for text, _ in line)), ""))
 

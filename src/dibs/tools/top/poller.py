@@ -20,12 +20,12 @@ from dibs.tools.top.cells import one_line
 from dibs.tools.top.snapshot import TopSnapshot, look
 from dibs.tools.top.view import Operation
 
-#: Seconds between two looks at the most, while the broker can't be asked.
+#: The most seconds between two polls while the broker is unavailable.
 _TIMEOUT = 5.0
 
 
 class Trouble(msgspec.Struct, frozen=True):
-    """The broker could not be asked."""
+    """A poll has failed."""
 
     text: str
 
@@ -57,7 +57,7 @@ class Poller:
         self._on_news = on_news
         self._news: queue.SimpleQueue[PollerEvent] = queue.SimpleQueue()
         self._requests: queue.SimpleQueue[Operation | Mapping[str, str] | None] = queue.SimpleQueue()
-        # A daemon: who quits does not wait for a broker that does not answer.
+        # A daemon thread, so that quitting does not wait for an unresponsive broker.
         self._thread = threading.Thread(target=self._run, name="dibs-top-poller", daemon=True)
         self._thread.start()
 
@@ -70,7 +70,7 @@ class Poller:
         self._requests.put(tags)
 
     def take(self) -> list[PollerEvent]:
-        """Return the news since the last call."""
+        """Return the events since the last call."""
         found: list[PollerEvent] = []
         while not self._news.empty():
             found.append(self._news.get())
@@ -88,11 +88,11 @@ class Poller:
                 began = time.monotonic()
                 failures = 0 if self._look() else failures + 1
                 pause = backoff.delay_after(failures) if failures else self._interval
-                # Looking takes half of the time at the most: a broker that is slow is asked less often.
+                # Polling takes at most half of the time, so a slow broker is polled less often.
                 took = time.monotonic() - began
                 if not self._rest(max(pause - took, took)):
                     return
-        except Exception as error:  # noqa: BLE001 -- raised again in the thread of the screen
+        except Exception as error:  # noqa: BLE001 -- the screen's thread raises it again
             self._say(error)
 
     def _look(self) -> bool:

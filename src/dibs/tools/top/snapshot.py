@@ -1,4 +1,4 @@
-"""What a broker says of itself at one moment, and how fast things go between two such moments. Values only."""
+"""The data of `dibs top`: the status snapshot with failures and search results, and rates between snapshots."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from dibs.tools.top.cells import one_line
 
 #: The most failures, and the most results of a search.
 _ROWS = 50
-#: Speed is told over so many ms: workers speak once a second, so two looks alone would make it flicker.
+#: Rates are averaged over this many ms. Workers report once a second, so a rate from two snapshots would flicker.
 _WINDOW = 6_000
-#: The ledger's minutes are asked for so many ms back; between looks that are farther apart than that, less a minute,
-#: no rates of queues are told.
+#: The ledger's statistics are read for this many ms back. Queues get no rates if two snapshots are further apart
+#: than this, less one minute.
 _BACK = 300_000
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True):
-    """A job that failed last time: what is shown of it, without an error of a megabyte."""
+    """A job whose last run failed. The full error is left out, because it can take a megabyte."""
 
     id: str
     task: str | None
@@ -35,7 +35,7 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     #: See `Failure.outcome`.
     outcome: str
-    #: What it comes down to, on one line.
+    #: A one-line summary of the error.
     gist: str
 
 
@@ -49,24 +49,24 @@ class FoundJob(msgspec.Struct, frozen=True):
 
 
 class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """One look at everything. Times are ms since 1970."""
+    """The result of one poll. Times are ms since 1970."""
 
     at: int
     queues: Sequence[QueueInfo] = ()
     workers: Sequence[WorkerInfo] = ()
-    #: The latest one first.
+    #: Newest first.
     failures: Sequence[Failed] = ()
     #: The search, its results, and whether more jobs may match.
     tags: Mapping[str, str] = {}
     found: Sequence[FoundJob] = ()
     has_more: bool = False
-    #: What was done of late, by minute and queue.
+    #: Recent statistics, by minute and queue.
     minutes: Sequence[Minute] = ()
-    #: Else nothing is known of workers and failures.
+    #: False: workers and failures are unknown.
     has_ledger: bool = True
-    #: Else nobody can tell who is at work, though there is a ledger.
+    #: False: the workers are unknown, even if there is a ledger.
     has_workers: bool = True
-    #: What could not be asked, and why; or a hint for a search that found nothing.
+    #: Which query failed and why, or a hint for a search that found nothing.
     note: str = ""
 
 
@@ -78,18 +78,18 @@ class Pace(msgspec.Struct, frozen=True):
 
 
 class Rates(msgspec.Struct, frozen=True):
-    """How fast things go. What can't be told yet is left out."""
+    """The current rates. A rate that is not known yet is left out."""
 
     #: By worker.
     workers: dict[str, Pace] = {}
-    #: How many jobs are done per second, by queue.
+    #: Jobs done per second, by queue.
     queues: dict[str, float] = {}
-    #: How many more jobs are ready than before, per second, by queue.
+    #: The growth of the ready count per second, by queue.
     changes: dict[str, float] = {}
 
     @property
     def total(self) -> Pace | None:
-        """All workers together."""
+        """The sum over all workers."""
         if not self.workers:
             return None
         return Pace(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
@@ -149,7 +149,7 @@ def _failed(failure: Failure) -> Failed:
 
 
 def _gist(failure: Failure) -> str:
-    """Return what a failure comes down to: what was raised, or its last line; and the reason, if it says more."""
+    """Summarize a failure by its exception or last line, and by its reason if that adds information."""
     if failure.outcome == "lost":
         return f"its worker died: {one_line(failure.worker or 'unknown')}"
     if not failure.error:
@@ -159,7 +159,7 @@ def _gist(failure: Failure) -> str:
 
 
 def recent(looks: Iterable[TopSnapshot]) -> list[TopSnapshot]:
-    """Return the looks that speed is told from: those of the last seconds, and two at least."""
+    """Return the snapshots from which rates are computed: those within `_WINDOW`, and at least two."""
     kept = list(looks)
     while len(kept) > 2 and kept[-1].at - kept[1].at >= _WINDOW:
         del kept[0]
@@ -167,7 +167,7 @@ def recent(looks: Iterable[TopSnapshot]) -> list[TopSnapshot]:
 
 
 def rates(looks: Sequence[TopSnapshot]) -> Rates:
-    """Return how fast things went from the first of these looks to the last one."""
+    """Return the rates between the first and the last of these snapshots."""
     if len(looks) < 2 or looks[-1].at <= looks[0].at:
         return Rates()
     last = looks[-1]
@@ -183,7 +183,7 @@ def rates(looks: Sequence[TopSnapshot]) -> Rates:
 
 
 def _done(first: TopSnapshot, last: TopSnapshot) -> dict[str, int]:
-    """Return how many jobs were done from one look to the other, by queue, where that can be told."""
+    """Return the number of jobs done between two snapshots, by queue, if it is known."""
     if last.at - first.at > _BACK - MINUTE or not last.has_ledger:
         return {}
     before = {(minute.queue, minute.start): minute.done for minute in first.minutes}
@@ -195,7 +195,7 @@ def _done(first: TopSnapshot, last: TopSnapshot) -> dict[str, int]:
 
 
 def _pace(worker: WorkerInfo, before: Iterable[WorkerInfo]) -> Pace | None:
-    """Return how fast a worker is, by its own clock: what it said is up to a second old when it is read."""
+    """Return a worker's rates by its own clock, because its report is up to a second old when it is read."""
     mine = [then for then in before if then.worker == worker.worker and then.started == worker.started]
     if not mine:
         return None

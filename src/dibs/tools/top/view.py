@@ -1,4 +1,4 @@
-"""What is on the screen, as values: the broker's last look, what the user is at, and what went wrong."""
+"""The content of the screen as values: the latest snapshot, the state of the interface, and any error."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ class Operation(msgspec.Struct, frozen=True):
     verb: Literal["pause", "resume", "cancel", "replay"]
     #: The queue's name, or the job's id.
     target: str
-    #: Whose dead letter it is.
+    #: The queue of a dead letter.
     queue: str = ""
-    #: Who is meant, for people.
+    #: The target's name in messages.
     name: str = ""
 
 
 class Cursor(msgspec.Struct, frozen=True):
-    """Which row of a pane is chosen: the one with this key; should it be gone, the one that took its place."""
+    """The selected row of a pane: the row with this key or, if that is gone, the row at this index."""
 
     key: str = ""
     index: int = 0
 
     def place(self, keys: list[str]) -> int:
-        """Return the index of the chosen row among these."""
+        """Return the index of the selected row among these keys."""
         if self.key in keys:
             return keys.index(self.key)
         return max(0, min(self.index, len(keys) - 1))
@@ -44,14 +44,14 @@ class UiState(msgspec.Struct, frozen=True):
 
     pane: Pane = "queues"
     cursors: Mapping[Pane, Cursor] = {}
-    #: To be confirmed.
+    #: The operation that awaits confirmation.
     question: Operation | None = None
     is_help: bool = False
     #: The current search. While there is one, its jobs replace the failures.
     tags: Mapping[str, str] = {}
     #: The text in the search prompt; None while the prompt is closed.
     prompt: str | None = None
-    #: What came of the last operation.
+    #: The result of the last operation.
     said: str = ""
     is_quitting: bool = False
 
@@ -61,9 +61,9 @@ class UiState(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """All that a screen is drawn from."""
+    """All data from which a screen is drawn."""
 
-    #: Where the broker is.
+    #: The broker's location.
     location: str
     #: In ms since 1970.
     now: int
@@ -71,5 +71,5 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
     look: TopSnapshot | None
     rates: Rates = Rates()
     state: UiState = UiState()
-    #: Why the broker can't be asked; "": it can.
+    #: Why the broker is unavailable, or "".
     trouble: str = ""

@@ -1,4 +1,4 @@
-"""Numbers and times in the few columns that a pane has for them. Times are ms since 1970, or ms long."""
+"""Formats numbers and times for narrow columns. Times are ms since 1970, and durations are ms."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import time
 from dibs.ledger.job_info import Progress
 from dibs.text.escaping import amount
 
-#: In seconds, each with the unit that it is told in.
+#: Each unit's length in seconds, and its symbol.
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "m"))
 
 
@@ -23,7 +23,7 @@ def number(value: int | None, room: int = 7) -> str:
 
 
 def per_second(value: float | None) -> str:
-    """Return a rate in at most seven columns; a dash where it is not known yet."""
+    """Return a rate in at most seven columns; a dash if it is not known yet."""
     if value is None:
         return "–"
     if value < 0.05:
@@ -32,14 +32,14 @@ def per_second(value: float | None) -> str:
 
 
 def change(value: float | None) -> str:
-    """Return how fast something grows or shrinks; nothing where it does neither."""
+    """Return a rate of change with its sign, or "" if there is no change."""
     if value is None or abs(value) < 0.05:
         return "" if value is not None else "–"
     return ("+" if value > 0 else "−") + per_second(abs(value))
 
 
 def span(ms: int) -> str:
-    """Return how long something takes, in its largest unit but one: "0.4s", "12s", "3m10s", "2h05m", "4d03h"."""
+    """Return a duration in at most two units: "0.4s", "12s", "3m10s", "2h05m", "4d03h"."""
     seconds = max(0, ms) / 1000
     if seconds < 60:
         return f"{seconds:.1f}s" if seconds < 9.95 else f"{seconds:.0f}s"
@@ -52,7 +52,7 @@ def span(ms: int) -> str:
 
 
 def age(ms: int) -> str:
-    """Return how long something has been, in one unit."""
+    """Return an age in one unit."""
     seconds = max(0, ms) // 1000
     for size, unit in _UNITS:
         if seconds >= size:
@@ -61,23 +61,23 @@ def age(ms: int) -> str:
 
 
 def clock(ms: int) -> str:
-    """Return a time of day in the reader's own time zone."""
+    """Return a time of day in the local time zone."""
     return time.strftime("%H:%M:%S", time.localtime(ms / 1000))
 
 
 def moment(ms: int, now: int) -> str:
-    """Return when something was, in eight columns: the time of day, or the day where that is another one."""
+    """Return a time in eight columns: the time of day, or the date if it is not today."""
     then, today = time.localtime(ms / 1000), time.localtime(now / 1000)
     return clock(ms) if then[:3] == today[:3] else time.strftime("%d %b  ", then)
 
 
 def megabytes(count: int) -> str:
-    """Return a number of bytes."""
+    """Return a number of bytes in MB or GB."""
     return f"{count / 1e9:.1f} GB" if count >= 999.5e6 else f"{count / 1e6:.0f} MB"
 
 
 def bar(progress: Progress, width: int) -> str:
-    """Return a picture of how far a job is; nothing where it does not know how much there is."""
+    """Return a progress bar, or "" if the job has reported no total."""
     share = share_of(progress)
     if share is None:
         return ""
@@ -86,13 +86,13 @@ def bar(progress: Progress, width: int) -> str:
 
 
 def share_of(progress: Progress) -> float | None:
-    """Return how far a job is, from 0 to 1; None: nobody knows."""
+    """Return a job's progress from 0 to 1, or None if it is unknown."""
     if progress.total is None or not progress.total > 0:
         return None
     return min(max(progress.done / progress.total, 0.0), 1.0)
 
 
 def far(progress: Progress) -> str:
-    """Return how far a job is in words: a share, or a count."""
+    """Return a job's progress as a percentage, or else as a count."""
     share = share_of(progress)
     return amount(progress.done) if share is None else f"{share:.0%}"
