@@ -1,0 +1,25 @@
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+
+@pytest.fixture
+def start():
+    """Start a script, and wait for its first line. It then waits for input, and is killed after the test."""
+    with ExitStack() as stack:
+
+        def start(script, *arguments, **options):
+            command = [sys.executable, "-c", f"import os, sys\n{script}\nprint(flush=True)\nsys.stdin.read()"]
+            process = stack.enter_context(
+                subprocess.Popen(
+                    [*command, *map(str, arguments)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options
+                )
+            )
+            stack.callback(process.kill)
+            process.first_line = process.stdout.readline().decode()
+            assert process.first_line.endswith("\n")
+            return process
+
+        yield start
