@@ -30,7 +30,8 @@ def test_an_executor_whose_tasks_hand_nothing_over_has_no_broker(url: str) -> No
 
 def test_a_supervisor_that_serves_no_metrics_has_no_http_server() -> None:
     modules = _modules_after(
-        "import dibs.cli.main, dibs.worker.supervisor.supervisor, dibs.worker.supervisor.reload, dibs.brokers.sqlite"
+        "import dibs.cli.main, dibs.worker.supervisor.supervisor, dibs.worker.supervisor.reload, "
+        "dibs.brokers.sql.broker, dibs.brokers.sqlite.engine"
     )
 
     assert "dibs.worker.supervisor.broker_client" in modules

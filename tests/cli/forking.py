@@ -16,8 +16,8 @@ PRELOADED = [
     "app",
     "worker.loading",
     "functions.function",
-    "brokers.sqlite.broker",
-    "brokers.sqlite.ledger",
+    "brokers.sql.broker",
+    "brokers.sqlite.engine",
     "brokers.rabbitmq.broker",
 ]
 #: Seconds after which a command is killed.

@@ -60,7 +60,7 @@ def test_the_check_fails_on_a_database_that_is_open_for_reading_only(tmp_path):
     with closing(SqliteWorld(tmp_path)) as world:
         broker = world.open()
         broker.queues()
-        broker._open()._connection.execute("PRAGMA query_only = 1")
+        broker._engine._open()._connection.execute("PRAGMA query_only = 1")
 
         with pytest.raises(StoreUnusable, match="can't be written"):
             broker.check_storage()

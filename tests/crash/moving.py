@@ -33,7 +33,8 @@ EACH_END = ["sqlite-rabbitmq", "rabbitmq-sqlite"]
 #: Imports what a mover needs before it says that it is there, so that a kill after that hits its work.
 _SCRIPT = """\
 import sys
-import dibs.tools.move.mover, dibs.brokers.sqlite, dibs.brokers.rabbitmq, tests.crash.tasks
+import dibs.tools.move.mover, dibs.brokers.sql.broker, dibs.brokers.sqlite.engine
+import dibs.brokers.rabbitmq, tests.crash.tasks
 from dibs.cli.main import main
 print("here", flush=True)
 sys.exit(main(["move", *sys.argv[1:]]))

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import SqliteBroker
+from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import Message
@@ -41,7 +41,7 @@ class SqliteStage(Stage):
         """Return a call of one of `tests/crash/tasks.py`, not handed over yet."""
         return self.app.get_task(f"tests.crash.tasks.{name}").prepare(*args).message
 
-    def producer(self) -> SqliteBroker:
+    def producer(self) -> SqlBroker:
         """Return a broker that does not wait for long, as another process would have."""
         return self.world.open(namespace=self.namespace, handover_timeout=1.0)
 
@@ -117,7 +117,7 @@ import dibs.brokers
 broker = dibs.brokers.connect({stage.world.url!r}, namespace={stage.namespace!r})
 broker.queues()
 stop = lambda statement: os.kill(os.getpid(), signal.SIGSTOP) if statement == "COMMIT" else None
-broker._open().commits._connection.set_trace_callback(stop)
+broker._engine._open().commits._connection.set_trace_callback(stop)
 say("ready")
 broker.send([job("unconsumed")])
 """
@@ -234,7 +234,7 @@ def as_nobody(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command of dibs', not as root."""
     script = (
         "import os, sys\nfrom dibs.cli.main import main\n"
-        "import locale, shutil, dibs.brokers.sqlite\n"  # what nobody may not be allowed to read
+        "import locale, shutil, dibs.brokers.sql.broker, dibs.brokers.sqlite.engine\n"  # before it loses its rights
         f"if os.getuid() == 0: os.setuid({NOBODY})\n"
         f"sys.exit(main({list(arguments)!r}))"
     )
@@ -331,7 +331,7 @@ def test_a_job_that_was_claimed_after_a_restore_outlives_its_worker(stage: Sqlit
     script = f"""
 consumer = connect({stage.world.url!r}, namespace={stage.namespace!r}).consume(["default"], limit=1)
 consumer.receive(0)
-consumer._membership._next_look += 60
+consumer._session._membership._next_look += 60
 say("joined"); input(); say(len(consumer.receive(1))); input()
 """
     with Process(stage.world.url, script) as doomed:
@@ -447,7 +447,9 @@ consumer.settle([(delivery, Done())])
 
 def test_a_process_stopped_in_the_line_holds_nobody_up(stage: SqliteStage) -> None:
     worker = stage.worker("-p", "1")
-    script = "with broker._open().store.fair_lock.turn(time.monotonic() + 60): say('inside'); sys.stdin.read()"
+    script = (
+        "with broker._engine._open().store.fair_lock.turn(time.monotonic() + 60): say('inside'); sys.stdin.read()"
+    )
     with Process(stage.world.url, script) as stopped:
         assert stopped.heard() == "inside"
         stopped.stop()

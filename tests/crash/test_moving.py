@@ -550,7 +550,7 @@ def test_a_server_that_takes_nothing_is_told_and_all_stays(up: Route, rabbit_nod
 def test_a_full_disk_is_told_and_all_stays(down: Route) -> None:
     messages = [job("mail", task="t") for _ in range(2000)]
     down.origin.send(messages)
-    opened = down.target._open()  # type: ignore[attr-defined]
+    opened = down.target._engine._open()  # type: ignore[attr-defined]
     down.target.declare([])
 
     with opened.connection() as connection:

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import BrokerBusy
-from dibs.brokers.sqlite.consumer import SqliteConsumer
+from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.tools.chaos import ticks as chaos_ticks
 from dibs.tools.chaos.plan import Plan
 from dibs.tools.chaos.server import Outage
@@ -50,7 +50,7 @@ def test_a_job_that_could_not_be_acknowledged_is_not_a_duplicate(stage, ticks, m
     stage.tick(stage.app(stage.world.open(namespace=NAMESPACE)), seconds=3)
     ticks.stop()
     with monkeypatch.context() as busy:
-        busy.setattr(SqliteConsumer, "settle", refuse)
+        busy.setattr(SqlConsumer, "settle", refuse)
         assert not ticks.collect()
 
     until(ticks.collect)

@@ -18,7 +18,15 @@ from tests.support.waiting import TIMEOUT, receive
 
 # Forked from a server that has dibs imported and no threads: a process costs milliseconds.
 _CONTEXT = multiprocessing.get_context("forkserver")
-_CONTEXT.set_forkserver_preload(["dibs.brokers.rabbitmq", "dibs.brokers.sqlite", "tests.support.remote", "pytest"])
+_CONTEXT.set_forkserver_preload(
+    [
+        "dibs.brokers.rabbitmq",
+        "dibs.brokers.sql.broker",
+        "dibs.brokers.sqlite.engine",
+        "tests.support.remote",
+        "pytest",
+    ]
+)
 
 
 class RemoteConsumer:

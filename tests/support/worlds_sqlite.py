@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any
 
 from dibs.brokers import connect
-from dibs.brokers.sqlite import SqliteBroker
+from dibs.brokers.sql.broker import SqlBroker
 
 #: Seconds after which a process that should have said something is given up.
 _TIMEOUT = 20.0
@@ -26,12 +26,12 @@ class SqliteWorld:
     def __init__(self, directory: Path) -> None:
         self.path = directory / "dibs.db"
         self.url = f"sqlite:///{self.path}"
-        self._handles: list[SqliteBroker] = []
+        self._handles: list[SqlBroker] = []
 
-    def open(self, **options: Any) -> SqliteBroker:
+    def open(self, **options: Any) -> SqlBroker:
         """Return a fresh handle, as another process would have. Options go to `connect`."""
         broker = connect(self.url, **options)
-        assert isinstance(broker, SqliteBroker)
+        assert isinstance(broker, SqlBroker)
         self._handles.append(broker)
         return broker
 

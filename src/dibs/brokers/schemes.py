@@ -71,15 +71,11 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _connect_sqlite(address: Address, settings: BrokerSettings) -> Broker:
-    from dibs.brokers.sqlite import SqliteBroker  # noqa: PLC0415
+    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
+    from dibs.brokers.sqlite.engine import SqliteEngine  # noqa: PLC0415
 
-    return SqliteBroker(
-        address,
-        namespace=settings.namespace,
-        handover_timeout=settings.handover_timeout,
-        may_create=settings.may_create,
-        own_queues=settings.own_queues,
-    )
+    engine = SqliteEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
+    return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
 
 
 def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:

@@ -12,19 +12,11 @@ from typing import Any
 
 import pytest
 
-from dibs.brokers.sqlite import (
-    SqliteBroker,
-    cancels,
-    claims,
-    counts,
-    dead,
-    depths,
-    group_commit,
-    ledger,
-    liveness,
-    results,
-)
-from dibs.brokers.sqlite import consumer as consumers
+from dibs.brokers.sql import cancels, counts, dead, job_table, ledger, runs
+from dibs.brokers.sql import consumer as consumers
+from dibs.brokers.sql.broker import SqlBroker
+from dibs.brokers.sqlite import depths
+from dibs.brokers.sqlite.job_table import CLAIM_ALONE, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import ReceiptLost
 from dibs.model.message import now_ms
@@ -36,7 +28,7 @@ from tests.support.worlds_sqlite import SqliteWorld
 
 
 @pytest.fixture
-def broker(tmp_path: Path) -> Iterator[SqliteBroker]:
+def broker(tmp_path: Path) -> Iterator[SqlBroker]:
     """An empty broker."""
     world = SqliteWorld(tmp_path)
     yield world.open()
@@ -59,33 +51,34 @@ _NAMED = defaultdict(lambda: 1)
 @pytest.mark.parametrize(
     ("statement", "values", "index"),
     [
-        (claims._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
-        (claims._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (claims.CLAIM_ALONE, (1, "a", 1, 1), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (claims.CLAIM_ALONE, (1, "a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
-        (claims._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
-        (claims._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
-        (claims._PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
-        (claims._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
-        (liveness._GIVE_BACK, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
+        (job_table._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
+        (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (CLAIM_ALONE, (1, "a", 1, 1), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (CLAIM_ALONE, (1, "a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
+        (job_table._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
+        (job_table._PEEK, ("[]",), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
+        (job_table._PEEK, ("[]",), "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
+        (job_table._REMOVE, (1, 1), "INTEGER PRIMARY KEY (rowid=?)"),
+        (job_table._REQUEUE_WORKER, (1, 1, 1, 1), "INDEX dibs_running (state=? AND receipt>? AND receipt<?)"),
         (
             dead._WINDOW,
             _NAMED,
             "INDEX dibs_dead (state=? AND queue=? AND ended>? AND ended<?",
         ),
         (dead._CAUSES, _NAMED, "INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
-        (dead._KEEP_RUN, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (runs._ADD_DEAD, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (dead._NAMED, _NAMED, "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (dead._REPLAY, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
-        (dead._DROP, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (job_table._REPLAY, (1, 1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (job_table._DROP, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (cancels._FIND, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (cancels._CANCEL, (1, "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (cancels._FORGET, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (job_table._CANCELLABLE, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (job_table._CANCEL_KEPT, (1, "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (job_table._CANCEL_UNKEPT, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (cancels._END, (), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (cancels._HELD, (1, 1), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
-        (results._THERE, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (queries._EXISTING, ("[]", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (ledger._RUNNERS, (1, "[]"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (queries._BY_ID, ("a", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (queries._ENDINGS, ("[]", "", "b"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
@@ -110,7 +103,7 @@ _NAMED = defaultdict(lambda: 1)
         (pruning._FORGET_RUNS, ("[]",), "INDEX dibs_runs_of (job=?)"),
         (pruning._FORGET_NOTES, ("[]",), "dibs_notes USING PRIMARY KEY (job=?)"),
         (pruning._FORGET_BODIES, ("[]",), "dibs_bodies USING INDEX sqlite_autoindex_dibs_bodies_1 (job=?)"),
-        (group_commit._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (job_table._TAKEN, ("[]",), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (depths._NEXT_PRIORITY, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority<?)"),
         (depths._COUNT_SLICE, _NAMED, "COVERING INDEX dibs_ready (state=? AND queue=? AND priority=? AND rowid>?)"),
         (depths._COUNT_DELAYED, _NAMED, "COVERING INDEX dibs_delayed (state=? AND queue=?)"),
@@ -119,21 +112,21 @@ _NAMED = defaultdict(lambda: 1)
         (counts._RUNNING, (), "INDEX dibs_running (state=?)"),
         (counts._DEAD, (), "COVERING INDEX dibs_dead (state=? AND queue=?)"),
         (
-            counts._PURGE["ready"],
+            job_table._PURGE["ready"],
             {"queue": "a", "now": 1, "most": 1},
             "COVERING INDEX dibs_ready (state=? AND queue=?)",
         ),
         (
-            counts._PURGE["delayed"],
+            job_table._PURGE["delayed"],
             {"queue": "a", "now": 1, "most": 1},
             "COVERING INDEX dibs_delayed (state=? AND queue=? AND due<?)",
         ),
     ],
 )
 def test_each_statement_is_served_by_its_index(
-    broker: SqliteBroker, statement: str, values: tuple[Any, ...] | dict[str, int], index: str
+    broker: SqlBroker, statement: str, values: tuple[Any, ...] | dict[str, int], index: str
 ) -> None:
-    connection = broker._open()._connection
+    connection = broker._engine._open()._connection
 
     plan = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement}", values)]
 
@@ -144,7 +137,7 @@ def test_each_statement_is_served_by_its_index(
         assert not any("TEMP B-TREE" in step for step in plan), plan
 
 
-def test_no_queue_has_precedence(broker: SqliteBroker) -> None:
+def test_no_queue_has_precedence(broker: SqlBroker) -> None:
     broker.send([job("deep") for _ in range(100)])
     broker.send([job("a"), job("b")])
     consumer = broker.consume(["deep", "a", "b"], limit=6)
@@ -154,7 +147,7 @@ def test_no_queue_has_precedence(broker: SqliteBroker) -> None:
     assert sorted(delivery.message.queue for delivery in got) == ["a", "b", "deep", "deep", "deep", "deep"]
 
 
-def test_one_slot_serves_all_queues_in_turns(broker: SqliteBroker) -> None:
+def test_one_slot_serves_all_queues_in_turns(broker: SqlBroker) -> None:
     for name in ("a", "b", "c"):
         broker.send([job(name) for _ in range(3)])
     consumer = broker.consume(["a", "b", "c"], limit=1)
@@ -168,7 +161,7 @@ def test_one_slot_serves_all_queues_in_turns(broker: SqliteBroker) -> None:
     assert {*order[:3]} == {*order[3:]} == {"a", "b", "c"}
 
 
-def test_a_batch_comes_in_order(broker: SqliteBroker) -> None:
+def test_a_batch_comes_in_order(broker: SqlBroker) -> None:
     broker.send([job("a", str(number).encode(), priority=number % 3) for number in range(30)])
 
     got = broker.consume(["a"], limit=30).receive(30)
@@ -177,9 +170,9 @@ def test_a_batch_comes_in_order(broker: SqliteBroker) -> None:
     assert ranks == sorted(ranks)
 
 
-def test_text_that_is_no_utf8_holds_up_no_job(broker: SqliteBroker) -> None:
+def test_text_that_is_no_utf8_holds_up_no_job(broker: SqlBroker) -> None:
     broker.send([job("a", task="one"), job("a", task="two"), job("a")])
-    broker._open()._connection.execute("UPDATE dibs_jobs SET task = CAST(x'ff41' AS TEXT) WHERE task = 'two'")
+    broker._engine._open()._connection.execute("UPDATE dibs_jobs SET task = CAST(x'ff41' AS TEXT) WHERE task = 'two'")
 
     got = broker.consume(["a"], limit=3).receive(3)
 
@@ -187,7 +180,7 @@ def test_text_that_is_no_utf8_holds_up_no_job(broker: SqliteBroker) -> None:
 
 
 @pytest.mark.usefixtures("stopped_clock")
-def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqliteBroker) -> None:
+def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqlBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
 
     def steps() -> int:
@@ -208,7 +201,7 @@ def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqliteBrok
     assert steps() <= alone * 1.1
 
 
-def test_a_hundred_jobs_that_ended_alike_are_recorded_by_one_statement(broker: SqliteBroker) -> None:
+def test_a_hundred_jobs_that_ended_alike_are_recorded_by_one_statement(broker: SqlBroker) -> None:
     broker.send([job("a") for _ in range(100)])
     consumer = broker.consume(["a"], limit=100)
     got = receive(consumer, 100)
@@ -222,7 +215,7 @@ def test_a_hundred_jobs_that_ended_alike_are_recorded_by_one_statement(broker: S
 
 
 def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(
-    broker: SqliteBroker, monkeypatch: pytest.MonkeyPatch
+    broker: SqlBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumers, "_PROMOTED_AT_ONCE", 10)
     due = now_ms()
@@ -240,7 +233,7 @@ def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(
     assert len(receive(consumer, 19)) == 19
 
 
-def test_another_consumers_receipt_is_refused(broker: SqliteBroker) -> None:
+def test_another_consumers_receipt_is_refused(broker: SqlBroker) -> None:
     broker.send([job("a")])
     holder, other = broker.consume(["a"], limit=1), broker.consume(["a"], limit=1)
     (delivery,) = receive(holder, 1)
@@ -251,7 +244,7 @@ def test_another_consumers_receipt_is_refused(broker: SqliteBroker) -> None:
     holder.settle([(delivery, Done())])
 
 
-def test_of_two_outcomes_for_one_delivery_the_first_counts(broker: SqliteBroker) -> None:
+def test_of_two_outcomes_for_one_delivery_the_first_counts(broker: SqlBroker) -> None:
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
@@ -263,7 +256,7 @@ def test_of_two_outcomes_for_one_delivery_the_first_counts(broker: SqliteBroker)
     assert (broker.queues()[0].ready, broker.queues()[0].dead) == (1, 0)
 
 
-def test_a_settle_is_one_transaction(broker: SqliteBroker) -> None:
+def test_a_settle_is_one_transaction(broker: SqlBroker) -> None:
     broker.send([job("a") for _ in range(50)])
     consumer = broker.consume(["a"], limit=50)
     got = receive(consumer, 50)
@@ -279,16 +272,16 @@ def test_a_settle_is_one_transaction(broker: SqliteBroker) -> None:
 
 
 def test_what_is_got_is_handed_on_before_more_is_looked_for(
-    broker: SqliteBroker, monkeypatch: pytest.MonkeyPatch
+    broker: SqlBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     consumer = broker.consume(["a"], limit=3)
-    peek, looks = claims.peek, []
+    peek, looks = JOBS.peek, []
 
-    def count(*values: Any) -> list[claims.QueueHead]:
+    def count(*values: Any) -> list[job_table.QueueHead]:
         looks.append(values)
         return peek(*values)
 
-    monkeypatch.setattr(claims, "peek", count)
+    monkeypatch.setattr(JOBS, "peek", count)
 
     def look() -> tuple[int, int]:
         looks.clear()
@@ -308,7 +301,7 @@ def test_what_is_got_is_handed_on_before_more_is_looked_for(
     assert look() == (1, 0)
 
 
-def test_one_who_is_woken_takes_the_job_by_one_call_into_sqlite(broker: SqliteBroker) -> None:
+def test_one_who_is_woken_takes_the_job_by_one_call_into_sqlite(broker: SqlBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
     broker.send([job("a", b"new")])
@@ -321,7 +314,7 @@ def test_one_who_is_woken_takes_the_job_by_one_call_into_sqlite(broker: SqliteBr
 
 
 @pytest.mark.usefixtures("stopped_clock")
-def test_one_who_is_woken_for_a_job_that_is_gone_or_not_due_looks_as_always(broker: SqliteBroker) -> None:
+def test_one_who_is_woken_for_a_job_that_is_gone_or_not_due_looks_as_always(broker: SqlBroker) -> None:
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
     broker.send([job("a")])
@@ -335,7 +328,7 @@ def test_one_who_is_woken_for_a_job_that_is_gone_or_not_due_looks_as_always(brok
     assert 0 < consumer.timeout() <= 0.1
 
 
-def test_paging_goes_on_from_the_beginning_when_its_place_is_gone(broker: SqliteBroker) -> None:
+def test_paging_goes_on_from_the_beginning_when_its_place_is_gone(broker: SqlBroker) -> None:
     broker.send([job("a", id=str(number)) for number in range(4)])
     consumer = broker.consume(["a"], limit=4)
     consumer.settle([(delivery, Dead("failed", "boom")) for delivery in receive(consumer, 4)])
@@ -344,7 +337,7 @@ def test_paging_goes_on_from_the_beginning_when_its_place_is_gone(broker: Sqlite
     assert [letter.message.id for letter in broker.dead("a", limit=2, after="1")] == ["0", "2"]
 
 
-def test_replaying_more_than_a_batch_replays_each_once(broker: SqliteBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replaying_more_than_a_batch_replays_each_once(broker: SqlBroker, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dead, "BATCH", 10)
     broker.send([job("a", str(number).encode()) for number in range(25)])
     consumer = broker.consume(["a"], limit=25)

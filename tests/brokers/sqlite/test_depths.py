@@ -64,7 +64,7 @@ def test_where_no_thread_is_to_be_had_a_job_is_settled_all_the_same(world: Sqlit
 
 
 def test_the_waiting_are_counted_slice_by_slice(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    connection = world.open()._open()._connection
+    connection = world.open()._engine._open()._connection
     monkeypatch.setattr(depths, "_SLICE", 10)
     columns = "id, queue, state, priority, due, attempt, crashes, suspect, keep, private, body"
     rows: list[tuple[object, ...]] = [

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs, Done, Released
-from dibs.brokers.sqlite.gate import choosing, claimer
+from dibs.brokers.sql.gate import choosing, claimer
 from dibs.process.readable import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
@@ -27,7 +27,7 @@ def sql(shop):
 def instructions(shop, key):
     """Count SQLite's work for enqueuing, merging, claiming and releasing a job."""
     steps = []
-    connections = shop.consumer._connection, shop.app.broker._open().commits._connection
+    connections = shop.consumer._connection, shop.app.broker._engine._open().commits._connection
     for connection in connections:
         connection.set_progress_handler(lambda: steps.append(1), 10)
     shop.both.enqueue(key, key)
@@ -106,7 +106,7 @@ def test_room_for_a_key_wakes_the_worker_of_another_queue(shop, change):
         case _:
             shop.app.broker.gate.override("api", 2)
 
-    assert other._board.is_woken(other._membership.slot)
+    assert other._session._board.is_woken(other._session._membership.slot)
     assert shop.start(waiting, on=other)
 
 

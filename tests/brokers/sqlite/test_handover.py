@@ -20,7 +20,9 @@ from typing import Any
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.sqlite import SqliteBroker, files, forking, group_commit
+from dibs.brokers.sql.broker import SqlBroker
+from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sqlite import files, forking, group_commit
 from dibs.brokers.sqlite.checkpoints import Checkpoints
 from dibs.brokers.sqlite.errors import translated
 from dibs.brokers.tables.schema import SCHEMA_VERSION
@@ -38,7 +40,7 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
     made.close()
 
 
-def count_commits(broker: SqliteBroker) -> list[str]:
+def count_commits(broker: SqlBroker) -> list[str]:
     """Return a list that grows by one with each commit of the broker's sends."""
     commits: list[str] = []
 
@@ -46,14 +48,14 @@ def count_commits(broker: SqliteBroker) -> list[str]:
         if statement == "COMMIT":
             commits.append(statement)
 
-    broker._open().commits._connection.set_trace_callback(note)
+    broker._engine._open().commits._connection.set_trace_callback(note)
     return commits
 
 
-def send_at_once(broker: SqliteBroker, batches: list[list[Message]]) -> list[Exception | None]:
+def send_at_once(broker: SqlBroker, batches: list[list[Message]]) -> list[Exception | None]:
     """Send from a thread each, all of them lined up before the first one gets its turn; return their errors."""
     errors: list[Exception | None] = [None] * len(batches)
-    commits = broker._open().commits
+    commits = broker._engine._open().commits
 
     def send(number: int) -> None:
         try:
@@ -157,7 +159,7 @@ def test_an_id_twice_in_one_call_is_refused(world: SqliteWorld) -> None:
 def test_one_who_waits_too_long_for_other_threads_is_told_what_became_of_it(world: SqliteWorld) -> None:
     broker = world.open(handover_timeout=0.1)
     broker.send([job("a")])
-    commits = broker._open().commits
+    commits = broker._engine._open().commits
 
     with ThreadPoolExecutor() as pool, commits.turn:
         with pytest.raises(BrokerBusy, match="nothing was stored"):
@@ -173,7 +175,7 @@ def test_a_single_send_is_one_statement_and_a_batch_one_transaction(world: Sqlit
     broker = world.open()
     broker.send([job("a")])
     seen: list[str] = []
-    broker._open().commits._connection.set_trace_callback(seen.append)
+    broker._engine._open().commits._connection.set_trace_callback(seen.append)
 
     broker.send([job("a")])
     broker.send([job("a", headers={"h": 1})])
@@ -202,7 +204,7 @@ def test_a_single_send_waits_for_one_who_locks_the_file_and_then_looks_whether_i
     with closing(sqlite3.connect(world.path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
         seen: list[str] = []
-        broker._open().commits._connection.set_trace_callback(seen.append)
+        broker._engine._open().commits._connection.set_trace_callback(seen.append)
         with ThreadPoolExecutor(1) as thread:
             sent = thread.submit(broker.send, [job("a")])
             until(lambda: any("PRAGMA busy_timeout" in statement for statement in seen))
@@ -220,7 +222,7 @@ def test_a_single_send_waits_for_one_who_locks_the_file_and_then_looks_whether_i
 def test_a_single_send_is_no_part_of_a_transaction_that_could_not_be_ended(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    broker._open().commits._connection.execute("BEGIN")
+    broker._engine._open().commits._connection.execute("BEGIN")
 
     broker.send([job("a")])
 
@@ -278,9 +280,9 @@ def test_only_what_a_job_says_is_bound_to_its_insert(world: SqliteWorld) -> None
     more |= {"is_private": True}
     more |= {"due": later, "expires": later, "headers": {"h": 1}, "properties": {"reply_to": "r"}}
 
-    assert broker._to_handover([plain]).new
-    assert not any(broker._to_handover([job("a", **{name: value})]).new for name, value in more.items())
-    assert not broker._to_handover([job("a"), job("a", due=0)]).new
+    assert NewJobs([plain], "").plain
+    assert not any(NewJobs([job("a", **{name: value})], "").plain for name, value in more.items())
+    assert not NewJobs([job("a"), job("a", due=0)], "").plain
     broker.send([plain])
     assert [each.message for each in receive(broker.consume(["a"], limit=1), 1)] == [plain]
 
@@ -289,7 +291,7 @@ def test_a_thousand_jobs_of_a_task_are_inserted_by_17_statements(world: SqliteWo
     broker = world.open()
     broker.send([job("a")])
     statements: list[str] = []
-    broker._open().commits._connection.set_trace_callback(statements.append)
+    broker._engine._open().commits._connection.set_trace_callback(statements.append)
 
     broker.send([job("a", str(number).encode()) for number in range(1000)])
 
@@ -338,10 +340,10 @@ def test_jobs_of_several_forms_that_share_a_commit_keep_their_order(world: Sqlit
     broker = world.open()
     batches = [[job("a")], [job("a", headers={"h": 1})], [job("a"), job("a", error="e")], [job("a")]]
     ids = [message.id for batch in batches for message in batch]
-    handovers = [broker._to_handover(batch) for batch in batches]
+    handovers = [group_commit.PendingWrite(NewJobs(batch, "")) for batch in batches]
 
-    broker._open().commits._waiting.extend(handovers[1:])
-    broker._open().commits.send(handovers[0])
+    broker._engine._open().commits._waiting.extend(handovers[1:])
+    broker._engine._open().commits.send(handovers[0])
 
     assert all(handover.is_over for handover in handovers)
     got = receive(broker.consume(["a"], limit=9), 5)
@@ -351,13 +353,13 @@ def test_jobs_of_several_forms_that_share_a_commit_keep_their_order(world: Sqlit
 def test_a_forked_child_sends_and_leaves_the_parents_connections_alone(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a", b"before")])
-    parents = broker._open()
+    parents = broker._engine._open()
 
     code = in_fork(lambda: broker.send([job("a", b"child")]))
 
     assert code == 0
     broker.send([job("a", b"after")])
-    assert broker._open() is parents
+    assert broker._engine._open() is parents
     got = receive(broker.consume(["a"], limit=3), 3)
     assert [delivery.message.body for delivery in got] == [b"before", b"child", b"after"]
 
@@ -366,7 +368,11 @@ def test_a_fork_while_a_thread_is_sending_does_not_block_the_child(world: Sqlite
     broker = world.open()
     broker.send([job("a")])
 
-    with broker._open().commits.turn, broker._open().store.lending, broker._open().store.fair_lock.mutex:
+    with (
+        broker._engine._open().commits.turn,
+        broker._engine._open().store.lending,
+        broker._engine._open().store.fair_lock.mutex,
+    ):
         code = in_fork(lambda: broker.send([job("a", b"child")]))
 
     assert code == 0
@@ -376,7 +382,7 @@ def test_a_fork_while_a_thread_is_sending_does_not_block_the_child(world: Sqlite
 def test_a_child_that_is_forked_within_a_transaction_of_another_thread_can_write(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    store = broker._open().store
+    store = broker._engine._open().store
     has_begun = threading.Event()
 
     def write() -> None:
@@ -397,7 +403,7 @@ def test_a_child_that_is_forked_within_a_transaction_of_another_thread_can_write
 def test_a_child_that_is_forked_within_a_single_send_of_another_thread_can_write(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    store = broker._open().store
+    store = broker._engine._open().store
     has_begun = threading.Event()
     connection = store.connect(synchronous="NORMAL", is_hasty=True)
 
@@ -424,7 +430,7 @@ def test_a_fork_waits_for_a_thread_that_reads(world: SqliteWorld) -> None:
     ended: list[str] = []
 
     def read() -> None:
-        with broker._open().snapshot():
+        with broker._engine._open().snapshot():
             has_begun.set()
             time.sleep(0.7)
             ended.append("read")
@@ -444,7 +450,7 @@ def test_a_fork_does_not_wait_for_a_thread_that_waits_for_another_program(world,
     broker = world.open()
     broker.send([job("a")])
     statements = []
-    broker._open().commits._connection.set_trace_callback(statements.append)
+    broker._engine._open().commits._connection.set_trace_callback(statements.append)
     with closing(sqlite3.connect(world.path, isolation_level=None)) as other, ThreadPoolExecutor(1) as threads:
         other.execute("BEGIN IMMEDIATE")
         waiting = threads.submit(broker.send, [job("a")])
@@ -462,7 +468,7 @@ def test_a_child_that_closes_leaves_the_parents_connections_open(world: SqliteWo
     broker.send([job("a")])
 
     def close_in_child() -> None:
-        parents = broker._opened
+        parents = broker._engine._opened
         assert parents is not None
         broker.close()
         parents.commits._connection.execute("SELECT 1")  # raises if it was closed
@@ -672,7 +678,7 @@ def test_what_another_thread_stored_before_it_was_interrupted_is_not_stored_agai
 ) -> None:
     broker = world.open()
     broker.send([job("a")])
-    commits = broker._open().commits
+    commits = broker._engine._open().commits
     ended: list[str] = []
 
     def interrupt(*_: object) -> None:
@@ -702,7 +708,7 @@ def test_what_another_thread_stored_before_it_was_interrupted_is_not_stored_agai
 def test_who_is_interrupted_while_another_thread_stores_has_handed_nothing_over(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    commits = broker._open().commits
+    commits = broker._engine._open().commits
     ended: list[str] = []
 
     def send() -> None:
@@ -781,8 +787,8 @@ def test_a_commit_that_fails_behind_its_last_write_leaves_a_doubt_and_says_so(
         yield
         fail()
 
-    monkeypatch.setattr(broker._open().store, "write", write)
-    monkeypatch.setattr(broker._open().store, "run_alone", fail)
+    monkeypatch.setattr(broker._engine._open().store, "write", write)
+    monkeypatch.setattr(broker._engine._open().store, "run_alone", fail)
 
     for ids in (["doubtful"], ["doubtful", "as well"]):
         with pytest.raises(HandoverUncertain, match="may or may not be stored") as doubt:

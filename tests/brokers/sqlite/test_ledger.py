@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite import SqliteBroker, cancels, claims, notifier, results
-from dibs.brokers.sqlite import broker as brokers
-from dibs.brokers.sqlite import consumer as consumers
-from dibs.brokers.sqlite.consumer import SqliteConsumer
+from dibs.brokers.sql import cancels, pruner
+from dibs.brokers.sql.broker import SqlBroker
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sqlite import notifier, results, session
 from dibs.brokers.tables import history
 from dibs.errors import BrokerUnavailable, JobExists
 from dibs.ledger.job_info import Ending, Note, Progress
@@ -50,7 +51,7 @@ _LONG_AGO = Run(1, 2)
 
 
 def end_jobs(
-    broker: SqliteBroker, consumer: SqliteConsumer, count: int, *, run: Run | None = None, **fields: object
+    broker: SqlBroker, consumer: SqlConsumer, count: int, *, run: Run | None = None, **fields: object
 ) -> list[str]:
     """Hand over so many jobs and settle them as done; return their ids."""
     messages = [job("a", **fields) for _ in range(count)]  # type: ignore[arg-type]  # a test's own keyword arguments
@@ -87,17 +88,17 @@ def test_a_job_is_forgotten_with_all_that_was_kept_of_it_when_its_time_is_over(w
 def test_only_a_few_are_forgotten_at_once_and_no_other_job_is_looked_at(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumers, "_PRUNED_AT_ONCE", 10)
+    monkeypatch.setattr(pruner, "_AT_ONCE", 10)
     broker = world.open()
     consumer = broker.consume(["a"], limit=5000)
     end_jobs(broker, consumer, 30, run=_LONG_AGO)
 
     def steps() -> int:
         """Return how many instructions of SQLite's machine a look after what is to be forgotten takes."""
-        consumer._next_pruning = 0.0
+        consumer._pruner._next_pruning = 0.0
         count = itertools.count()
         consumer._connection.set_progress_handler(lambda: next(count) and 0, 1)
-        consumer._prune()
+        consumer._pruner.prune(is_idle=False)
         consumer._connection.set_progress_handler(None, 1)
         return next(count)
 
@@ -106,20 +107,20 @@ def test_only_a_few_are_forgotten_at_once_and_no_other_job_is_looked_at(
     among_few = steps()
     assert rows(world, "dibs_jobs") == 10
     end_jobs(broker, consumer, 5000)
-    consumer._next_pruning = float("inf")
-    consumer._is_behind = False
+    consumer._pruner._next_pruning = float("inf")
+    consumer._pruner._is_behind = False
     assert steps() <= among_few * 1.1
     assert rows(world, "dibs_jobs") == 5000
     assert steps() < among_few / 10
 
 
 def test_forgetting_keeps_up_with_what_ends(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(consumers, "_PRUNED_AT_ONCE", 10)
-    monkeypatch.setattr(consumers, "_PRUNE_EVERY", 3600.0)
+    monkeypatch.setattr(pruner, "_AT_ONCE", 10)
+    monkeypatch.setattr(pruner, "_EVERY", 3600.0)
     broker = world.open()
     consumer = broker.consume(["a"], limit=50)
     end_jobs(broker, consumer, 40, run=_LONG_AGO)
-    consumer._next_pruning = 0.0
+    consumer._pruner._next_pruning = 0.0
 
     consumer.receive(0)
     assert rows(world, "dibs_jobs") == 30
@@ -135,13 +136,13 @@ def test_forgetting_keeps_up_with_what_ends(world: SqliteWorld, monkeypatch: pyt
 def test_who_has_nothing_to_do_catches_up_with_forgetting(
     world: SqliteWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumers, "_PRUNED_AT_ONCE", 10)
-    monkeypatch.setattr(consumers, "_PRUNE_EVERY", 3600.0)
+    monkeypatch.setattr(pruner, "_AT_ONCE", 10)
+    monkeypatch.setattr(pruner, "_EVERY", 3600.0)
     broker = world.open()
     consumer = broker.consume(["a"], limit=50)
     end_jobs(broker, consumer, 40, run=_LONG_AGO)
     assert consumer.receive(1) == []  # it has room, and there is no job
-    consumer._next_pruning = 0.0
+    consumer._pruner._next_pruning = 0.0
 
     until(lambda: consumer.receive(1) == [] and rows(world, "dibs_jobs") == 0)
 
@@ -152,7 +153,7 @@ def test_the_room_of_what_was_forgotten_is_used_again(world: SqliteWorld) -> Non
 
     def pages() -> int:
         end_jobs(broker, consumer, 200, run=_LONG_AGO)
-        consumer._next_pruning = 0.0
+        consumer._pruner._next_pruning = 0.0
         until(lambda: consumer.receive(0) == [] and rows(world, "dibs_jobs") == 0)
         with closing(sqlite3.connect(world.path)) as connection:
             return int(connection.execute("PRAGMA page_count").fetchone()[0])
@@ -229,7 +230,7 @@ def test_another_process_is_told_of_the_end(world: SqliteWorld) -> None:
     (held,) = receive(consumer, 1)
     with Process(world.url, _WAIT) as process:
         process.tell(held.message.id + "\n")
-        until(lambda: any(broker._open().waiters._words))
+        until(lambda: any(broker._engine._open().waiters._words))
 
         consumer.settle([(held, Done(b"42", run=a_run()))])
 
@@ -255,7 +256,7 @@ def test_who_waits_is_woken_once_however_much_ends_before_it_looks(
     poked: list[Path] = []
     monkeypatch.setattr(results, "poke", lambda path, what: poked.append(path))
     broker = world.open()
-    waiters = broker._open().waiters if broker.queues() == [] else pytest.fail("not empty")
+    waiters = broker._engine._open().waiters if broker.queues() == [] else pytest.fail("not empty")
     waiters.write(3, 2**64 - 1)
 
     end_jobs(broker, broker.consume(["a"], limit=5), 5)
@@ -286,7 +287,7 @@ def test_who_finds_no_room_on_the_board_looks_by_itself(world: SqliteWorld, monk
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
     future = broker.ledger.watch(held.message.id, is_ours=True)
-    assert broker._open().waiting("")._slot is None
+    assert broker._engine._open().waiting("")._slot is None
 
     consumer.settle([(held, Done(b"42", run=a_run()))])
 
@@ -299,15 +300,15 @@ def test_a_place_on_the_board_is_free_again_when_its_process_died(world: SqliteW
     (job_id,) = listed(broker)
     with Process(world.url, _WAIT) as process:
         process.tell(job_id + "\n")
-        until(lambda: broker._open().waiters._words[0] != 0)
+        until(lambda: broker._engine._open().waiters._words[0] != 0)
         process.kill()
 
     broker.ledger.watch(job_id, is_ours=True)
 
-    assert broker._open().waiting("")._slot == 0
+    assert broker._engine._open().waiting("")._slot == 0
     other = world.open()
     other.ledger.watch(job_id, is_ours=True)
-    assert other._open().waiting("")._slot == 1
+    assert other._engine._open().waiting("")._slot == 1
 
 
 def test_one_thread_waits_for_all_and_ends_with_the_broker(world: SqliteWorld) -> None:
@@ -435,13 +436,13 @@ def test_a_cancel_is_noticed_though_its_hint_was_lost(world: SqliteWorld, monkey
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
-    monkeypatch.setattr(brokers, "poke", lambda *_: None)
+    monkeypatch.setattr(session, "poke", lambda *_: None)
 
     broker.cancel([held.message.id])
 
     consumer.receive(0)
     assert list(consumer.cancelled()) == []
-    consumer._membership._next_look = 0.0  # 5 s later
+    consumer._session._membership._next_look = 0.0  # 5 s later
     consumer.receive(0)
     assert list(consumer.cancelled()) == [held]
 
@@ -502,7 +503,7 @@ def test_a_look_for_requests_is_taken_once_a_batch(world: SqliteWorld) -> None:
     consumer.settle([(delivery, Done(b"1", run=Run(1, 2))) for delivery in got])
 
     consumer._connection.set_trace_callback(None)
-    assert seen.count(cancels._ASKED) == 1
+    assert seen.count(cancels._REQUESTED) == 1
     assert len(seen) <= 50 + 10
 
 
@@ -513,8 +514,8 @@ def test_a_claim_takes_nothing_of_a_queue_that_was_paused_a_moment_ago(world: Sq
 
     broker.pause("a")  # between another one's look and its claim
 
-    with consumer._store.write(consumer._connection):
-        assert claims.claim(consumer._connection, "a", name="a", receipt=1, limit=1) == []
+    with transaction(consumer._session) as changing:
+        assert changing.claim("a", receipt=1, limit=1) == []
 
 
 def test_a_paused_queue_costs_its_workers_a_look_and_no_transaction(world: SqliteWorld) -> None:
@@ -616,7 +617,7 @@ def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(
 ) -> None:
     broker = world.open()
     broker.send([message := job("a")])
-    waits = broker._open().waiting("")
+    waits = broker._engine._open().waiting("")
     (number,) = set(waits._descriptors)
     reading, writing = os.pipe2(os.O_NONBLOCK)
 

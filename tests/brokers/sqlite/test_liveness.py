@@ -13,13 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from dibs.brokers.sqlite.consumer import SqliteConsumer
-from dibs.brokers.sqlite.liveness import Liveness, Membership, Worker, examine
-from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path, poke
-from dibs.brokers.sqlite.peer_monitor import HAS_EPOLL
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.workers import Worker
+from dibs.brokers.sqlite.liveness import Liveness, Membership, examine
+from dibs.brokers.sqlite.notifier import MEMBERS, fifo_path
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone
 from dibs.outcome import Done
+from dibs.system.fifos import REPORTS_DEATHS, poke
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
@@ -42,18 +43,18 @@ def world(tmp_path: Path) -> Iterator[SqliteWorld]:
 @pytest.fixture
 def no_polling(monkeypatch):
     """Turn off the periodic check, so that only the death itself can cause a takeover."""
-    if HAS_EPOLL:
+    if REPORTS_DEATHS:
         monkeypatch.setattr("dibs.brokers.sqlite.liveness._LOOK_EVERY", 3600.0)
 
 
-def told_within(consumer: SqliteConsumer, seconds: float) -> bool:
+def told_within(consumer: SqlConsumer, seconds: float) -> bool:
     """Tell whether the descriptor becomes readable in that time."""
     return bool(select.select([consumer], [], [], seconds)[0])
 
 
 def worker_id(world: SqliteWorld, pid: int) -> int:
     """Return the id that a process has as a worker."""
-    rows = world.open()._open().store.connect(synchronous="FULL").execute("SELECT pid, id FROM dibs_workers")
+    rows = world.open()._engine._open().store.connect(synchronous="FULL").execute("SELECT pid, id FROM dibs_workers")
     return int(dict(rows.fetchall())[pid])
 
 
@@ -255,12 +256,12 @@ def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.Lo
     shutil.rmtree(world.path.with_name("dibs.db-run"))
 
     for _ in range(2):
-        consumer._membership._next_look = 0.0
+        consumer._session._membership._next_look = 0.0
         consumer.receive(0)
 
     assert caplog.text.count("it created a new one") == 1
     (row,) = consumer._connection.execute("SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers")
-    with examine(broker._open().store.directory, Worker(*row)) as standing:
+    with examine(broker._engine._open().store.directory, Worker(*row)) as standing:
         assert standing is Liveness.ALIVE
 
 
@@ -272,7 +273,9 @@ def test_who_has_not_lived_through_a_restart_of_the_machine_is_dead(world: Sqlit
         worker.kill()
     (lock,) = world.path.with_name("dibs.db-run").glob("*.lock")
     lock.unlink()
-    broker._open().store.connect(synchronous="FULL").execute("UPDATE dibs_workers SET boot = 'an earlier one'")
+    broker._engine._open().store.connect(synchronous="FULL").execute(
+        "UPDATE dibs_workers SET boot = 'an earlier one'"
+    )
 
     assert len(receive(broker.consume(["a"], limit=2), 2)) == 2
 
@@ -284,7 +287,7 @@ def test_who_died_before_the_volume_was_mounted_again_is_dead(world: SqliteWorld
         assert worker.heard() == "2"
         worker.kill()
     # The same file on a device of another number.
-    broker._open().store.connect(synchronous="FULL").execute(
+    broker._engine._open().store.connect(synchronous="FULL").execute(
         "UPDATE dibs_workers SET lock = '999:' || substr(lock, instr(lock, ':') + 1)"
     )
 
@@ -387,7 +390,7 @@ def test_a_worker_that_was_killed_while_it_waited_does_not_wait_any_more(world: 
         broker = world.open()
         consumer = broker.consume(["a"], limit=1)
         assert consumer.receive(1) == []
-    board = broker._open().board
+    board = broker._engine._open().board
     assert board.is_waiting(0)
 
     assert receive_nothing(consumer)
@@ -397,7 +400,7 @@ def test_a_worker_that_was_killed_while_it_waited_does_not_wait_any_more(world: 
 
 def test_who_joins_does_not_wait_because_one_before_him_did(world: SqliteWorld) -> None:
     broker = world.open()
-    board = broker._open().board
+    board = broker._engine._open().board
     board.wait(0, 4711, 1)  # as a power cut leaves it
 
     broker.consume(["a"], limit=1)
@@ -409,13 +412,13 @@ def test_a_takeover_that_fails_is_tried_again_at_once(world: SqliteWorld, monkey
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
-    membership = consumer._membership
+    membership = consumer._session._membership
 
     def fail() -> None:
         raise BrokerBusy("")
 
     monkeypatch.setattr(membership, "_look", fail)
-    poke(fifo_path(broker._open().store.directory, membership.id), MEMBERS)
+    poke(fifo_path(broker._engine._open().store.directory, membership.id), MEMBERS)
     with pytest.raises(BrokerBusy):
         consumer.receive(1)
 
@@ -426,7 +429,7 @@ def test_a_job_that_nobody_announced_is_found_within_a_second(world: SqliteWorld
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
-    broker._open().board.clear(0)  # as if the sender had died between its commit and its word
+    broker._engine._open().board.clear(0)  # as if the sender had died between its commit and its word
 
     broker.send([job("a")])
 
@@ -489,9 +492,9 @@ def test_an_idle_worker_is_told_of_a_migration(world: SqliteWorld) -> None:
     consumer = broker.consume(["a"], limit=1)
     consumer.receive(1)
 
-    with broker._open().connection() as connection:
+    with broker._engine._open().connection() as connection:
         connection.execute("UPDATE dibs_meta SET version = version + 1")
-    consumer._membership._next_look = 0.0
+    consumer._session._membership._next_look = 0.0
 
     with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION + 1}"):
         consumer.receive(1)

@@ -188,10 +188,10 @@ broker.send([job("a")])
 signal.signal(signal.SIGUSR1, lambda *_: broker.send([job("a")]))
 # A callback without Python code, which leaves the signal pending.
 signals = collections.defaultdict(functools.partial(_thread.interrupt_main, signal.SIGUSR1))
-connection = broker._open().commits._connection
+connection = broker._engine._open().commits._connection
 connection.set_trace_callback(signals.__getitem__)
-with broker._open().commits.turn:
-    broker._open().store._checkpoints.make(connection)
+with broker._engine._open().commits.turn:
+    broker._engine._open().store._checkpoints.make(connection)
 say(broker.queues()[0].ready)
 """
     with Process(f"sqlite:///{tmp_path}/dibs.db", script) as process:

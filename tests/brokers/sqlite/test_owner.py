@@ -22,9 +22,9 @@ NOBODY = 65534
 #: Waits for a job that it ends itself, not as root: to root no file is closed.
 _WAIT = """
 import os
-import dibs.brokers.sqlite
+import dibs.brokers.sql.broker, dibs.brokers.sqlite.engine
 from dibs.brokers import connect
-from dibs.ledger import schema
+from dibs.brokers.tables import schema
 from dibs.outcome import Done
 from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive
@@ -36,9 +36,9 @@ if {is_closed}: os.mkfifo({url!r}.removeprefix("sqlite:///") + "-run/waiting.0",
 consumer = broker.consume(["a"], limit=1)
 (held,) = receive(consumer, 1)
 future = broker.ledger.watch(held.message.id, is_ours=True)
-broker._open().waiters.write(0, 2**64 - 1)  # as if he who made the first FIFO waited, too
+broker._engine._open().waiters.write(0, 2**64 - 1)  # as if he who made the first FIFO waited, too
 consumer.settle([(held, Done(b"42", run=a_run()))])
-print(future.result(10).result, broker._open().waiting("")._slot)
+print(future.result(10).result, broker._engine._open().waiting("")._slot)
 """
 
 

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.sqlite import consumer as consuming
+from dibs.brokers.sqlite import worker_session
 from dibs.model.selection import EVERY
 from dibs.outcome import Cancelled, Dead, Done, RetryIn
 from tests.conformance.asking import a_run
@@ -56,11 +56,11 @@ def test_no_copy_stays_when_rows_move_between_pages(world, count, sizes):
 
 @pytest.mark.parametrize("end", ["done", "worker stops", "cancel", "purge", "drop"])
 def test_the_wal_is_erased_while_the_file_stays_open(world, monkeypatch, end):
-    monkeypatch.setattr(consuming, "_ERASE_EVERY", 0.0)
+    monkeypatch.setattr(worker_session, "_ERASE_EVERY", 0.0)
     broker = world.open()
     broker.send([message := job("a", SECRET * 5000, is_private=True)])
     consumer = broker.consume(["a"], limit=1)
-    monkeypatch.setattr(consumer._depths, "count", lambda _: None)  # its thread would be a reader in the way
+    monkeypatch.setattr(consumer._session._depths, "count", lambda _: None)  # its thread would be a reader in the way
     assert copies(world) > 0
 
     match end:

@@ -18,8 +18,10 @@ from pathlib import Path
 
 import pytest
 
+from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import files, filesystem
 from dibs.brokers.sqlite.errors import translate
+from dibs.brokers.sqlite.group_commit import PendingWrite
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BadURL, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done
@@ -137,7 +139,7 @@ def test_read_only_is_said_so(target: str) -> None:
         world.path.chmod(0o444)
         script = (
             # All is imported before: another user may not read where Python lies.
-            "import os, shlex, urllib.parse, dibs.brokers.sqlite\n"
+            "import os, shlex, urllib.parse, dibs.brokers.sql.broker, dibs.brokers.sqlite.engine\n"
             "from dibs.brokers import connect\nfrom tests.support.waiting import job\n"
             "if os.getuid() == 0: os.setuid(65534)  # to root nothing is read-only\n"
             f"connect({world.url!r}).send([job('a')])"
@@ -157,7 +159,7 @@ def test_a_directory_that_may_not_be_entered_is_said_so() -> None:
         closed.mkdir(mode=0o000)
         script = (
             # All is imported before: another user may not read where Python lies.
-            "import os, shlex, urllib.parse, dibs.brokers.sqlite\n"
+            "import os, shlex, urllib.parse, dibs.brokers.sql.broker, dibs.brokers.sqlite.engine\n"
             "from dibs.brokers import connect\nfrom tests.support.waiting import job\n"
             "if os.getuid() == 0: os.setuid(65534)  # root may enter everything\n"
             f"broker = connect('sqlite:///{closed}/dibs.db')\nprint(broker.examine().store.trouble)\n"
@@ -177,7 +179,7 @@ def test_a_directory_that_may_not_be_entered_is_said_so() -> None:
 def test_a_full_disk_is_said_so_and_work_goes_on_when_there_is_space(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    connection = broker._open().commits._connection
+    connection = broker._engine._open().commits._connection
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     connection.execute(f"PRAGMA max_page_count = {pages}")
 
@@ -192,7 +194,7 @@ def test_a_full_disk_is_said_so_and_work_goes_on_when_there_is_space(world: Sqli
 
 def test_a_failed_transaction_leaves_nothing_behind(world: SqliteWorld) -> None:
     broker = world.open()
-    store = broker._open().store
+    store = broker._engine._open().store
     connection = store.connect(synchronous="FULL")
 
     with pytest.raises(KeyboardInterrupt), store.write(connection):
@@ -204,7 +206,7 @@ def test_a_failed_transaction_leaves_nothing_behind(world: SqliteWorld) -> None:
 
 
 def test_an_interrupt_that_comes_with_the_write_lock_gives_it_back(world: SqliteWorld) -> None:
-    store = world.open()._open().store
+    store = world.open()._engine._open().store
     connection = store.connect(synchronous="FULL")
     other = sqlite3.connect(world.path, isolation_level=None, check_same_thread=False)
 
@@ -237,7 +239,7 @@ def test_what_is_handed_over_is_synced_and_what_is_claimed_need_not_be(
     consumer.settle([(delivery, Done()) for delivery in receive(consumer, 3)])
     assert len(synced) == 2
     full, normal = (2,), (1,)
-    assert broker._open()._connection.execute("PRAGMA synchronous").fetchone() == full
+    assert broker._engine._open()._connection.execute("PRAGMA synchronous").fetchone() == full
     assert consumer._connection.execute("PRAGMA synchronous").fetchone() == normal
 
 
@@ -280,7 +282,7 @@ def test_an_older_backup_is_not_mixed_with_the_wal_of_what_it_replaces(world: Sq
 def test_who_still_uses_a_file_that_was_replaced_is_told_so(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
-    opened = broker._open()
+    opened = broker._engine._open()
     for path in world.path.parent.glob("dibs.db*"):
         if path.is_file():
             path.unlink()
@@ -289,7 +291,7 @@ def test_who_still_uses_a_file_that_was_replaced_is_told_so(world: SqliteWorld) 
     broker.send([job("a")])
 
     with pytest.raises(StoreGone):  # another thread, which had begun before
-        opened.commits.send(broker._to_handover([job("a")]))
+        opened.commits.send(PendingWrite(NewJobs([job("a")], "")))
 
 
 def test_a_consumer_waits_two_seconds_at_the_most_and_a_producer_as_long_as_he_likes(world: SqliteWorld) -> None:
@@ -370,7 +372,7 @@ def test_a_process_stopped_inside_its_transaction_is_named(world: SqliteWorld) -
     broker = world.open(handover_timeout=0.5)
     broker.send([job("a")])
     script = """
-store = broker._open().store
+store = broker._engine._open().store
 with store.write(store.connect(synchronous="FULL")):
     say("inside")
     sys.stdin.read()
@@ -392,7 +394,7 @@ def test_a_process_stopped_in_the_line_is_passed_over(world: SqliteWorld) -> Non
     broker.send([job("a")])
     script = """
 import time
-with broker._open().store.fair_lock.turn(time.monotonic() + 10):
+with broker._engine._open().store.fair_lock.turn(time.monotonic() + 10):
     say("inside")
     sys.stdin.read()
 """
@@ -413,7 +415,7 @@ def test_no_checkpoint_happens_but_inside_the_write_lock(world: SqliteWorld) -> 
     broker = world.open()
     broker.send([job("a", b"x" * 1_000_000) for _ in range(6)])
     consumer = broker.consume(["a"], limit=1)
-    store = broker._open().store
+    store = broker._engine._open().store
 
     for connection in store._connections:
         assert connection.execute("PRAGMA wal_autocheckpoint").fetchone() == (0,)

@@ -1,15 +1,11 @@
-"""The SQLite broker: one file in WAL mode that producers and workers on one machine open directly.
+"""The SQL broker's engine for SQLite: one file in WAL mode that producers and workers on one machine open directly.
 
-An app uses:     broker, opened (a process's connections), commits (threads share an fsync), foreign (`enqueue_in`),
-                 counts, dead (dead letters), ledger, waiting (for results), moving, examination (`dibs doctor`)
-A worker uses:   consumer, claims (claim and settle), cancels, liveness (recovery from dead workers), ring (notices a
-                 death at once), wake (wakes idle workers), depths (statistics)
-Both use:        store (the open file), rows (a message as a row), transactions, fairlock, checkpoints, forking,
-                 migration, errors, and the checks in deadlocks, files, filesystem, locks, owner and place
+The seam:      engine, session, worker_session, job_table, and database (a process's open resources)
+Sending:       group_commit (threads share an fsync), caller_transaction and savepoints (`enqueue_in`)
+Workers:       liveness (recovery from dead workers), peer_monitor (notices a death at once), depths (statistics)
+Wake-ups:      notifier (idle workers), results (callers that wait for a job)
+The file:      store, transactions, fairlock, checkpoints, forking, migration, errors
+A full disk:   space, room, shortage
+Checks:        diagnostics (`dibs doctor`), repairs, restores, deadlocks, files, filesystem, locks, path_checks,
+               permissions
 """
-
-from __future__ import annotations
-
-from dibs.brokers.sqlite.broker import SqliteBroker
-
-__all__ = ["SqliteBroker"]

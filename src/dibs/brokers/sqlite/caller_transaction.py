@@ -12,9 +12,12 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.sqlite.deadlocks import file_of
 from dibs.brokers.sqlite.errors import Busy, translated
-from dibs.brokers.sqlite.group_commit import ADD_QUEUE, PendingWrite, insert, outcome_of
+from dibs.brokers.sqlite.group_commit import outcome_of
+from dibs.brokers.sqlite.job_table import JOBS
 from dibs.brokers.sqlite.savepoints import keep_open
 from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
@@ -52,8 +55,8 @@ def default_text(connection: sqlite3.Connection) -> Iterator[None]:
         connection.text_factory = factory
 
 
-def store_in(connection: sqlite3.Connection, handover: PendingWrite, path: Path, *, may_share: bool) -> None:
-    """Insert jobs in the connection's transaction. See `SqliteBroker.send_in`."""
+def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_share: bool) -> None:
+    """Insert jobs in the connection's transaction. See `SqliteEngine.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
     with translated(path):
@@ -65,30 +68,30 @@ def store_in(connection: sqlite3.Connection, handover: PendingWrite, path: Path,
                 check_owner(cursor, path, may_share=may_share)
                 _create_tables(cursor)
             check_known(cursor, path)
-            if handover.others:  # plain jobs need none of the additions
+            if jobs.rows:  # plain jobs need none of the additions
                 schema.extend(cursor)
-            cursor.executemany(ADD_QUEUE, [(name,) for name in handover.queues])
-            insert(cursor, handover, path=path)
-            if handover.error is not None:
-                raise handover.error
+            changing = Transaction(cursor, JOBS)  # the commit is the caller's, so no worker is woken
+            changing.add_queues(jobs.queues)
+            if (error := changing.enqueue_or_refuse(jobs, str(path))) is not None:
+                raise error
         except (DibsError, sqlite3.Error):
             if has_begun:
                 connection.rollback()
             raise
 
 
-def store_aside(handover: PendingWrite, path: Path, *, timeout: float, may_share: bool) -> None:
+def store_aside(jobs: NewJobs, path: Path, *, timeout: float, may_share: bool) -> None:
     """Commit jobs on a new connection, for a thread that was interrupted while it held the store's locks."""
     try:
         with translated(path), closing(open_connection(path, timeout=timeout, synchronous="FULL")) as connection:
             connection.execute("PRAGMA busy_timeout = 0")
             begin(connection, time.monotonic() + timeout, timeout, is_hasty=True, deadlock_timeout=0.0)
-            store_in(connection, handover, path, may_share=may_share)
+            store_in(connection, jobs, path, may_share=may_share)
             connection.execute("COMMIT")
     except Busy as busy:
         raise BrokerBusy(busy_text(path, timeout)) from busy
     except StoreUnusable as error:
-        raise outcome_of(handover, path, error) from error.__cause__
+        raise outcome_of(jobs, path, error) from error.__cause__
 
 
 def _check_file(connection: sqlite3.Connection, path: Path) -> None:

@@ -1,97 +1,221 @@
-"""What one process has open for one broker: the file, its connections, the boards, the thread that waits."""
+"""The engine for an SQLite file. `dibs.brokers.sql.engine.Engine` states the contract."""
 
 from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+import threading
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
 
-from dibs.brokers.sqlite.consumer import SqliteConsumer
-from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
-from dibs.brokers.sqlite.group_commit import GroupCommit
-from dibs.brokers.sqlite.notifier import IdleWorkers
-from dibs.brokers.sqlite.results import ResultWaiter, Waiters
-from dibs.brokers.sqlite.store import Store
-from dibs.errors import BrokerError
-from dibs.process.closing import close_with
+from dibs.brokers.contract import Capabilities
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
+from dibs.brokers.sqlite import caller_transaction, diagnostics
+from dibs.brokers.sqlite.database import OpenDatabase
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.group_commit import PendingWrite
+from dibs.brokers.sqlite.permissions import open_file
+from dibs.brokers.sqlite.session import SqliteSession
+from dibs.brokers.sqlite.space import Space
+from dibs.brokers.sqlite.store import Store, check_path
+from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
+from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
+from dibs.errors import BrokerBusy
+from dibs.ledger.job_info import Ending
+from dibs.model.facts import Facts
+from dibs.model.url import Address
+from dibs.system.locks import try_lock
+
+#: Seconds that a health check waits for other writers at most.
+_CHECK_TIMEOUT = 3.0
 
 
-class SqliteEngine:
-    """All that one process has open for one broker."""
+class SqliteEngine(Engine):
+    """One database file. Thread-safe; a forked child opens the file again.
 
-    def __init__(self, store: Store, *, timeout: float) -> None:
-        self.store = store
-        try:
-            with store.read():
-                self.board = IdleWorkers(store.directory)
-                self.waiters = Waiters(store.directory)
-                self.commits = GroupCommit(store, self.board, timeout=timeout)
-                self._connection = store.connect(synchronous="FULL")
-        except BrokerError:
-            store.close()
-            raise
-        #: Kept, so that one whose owner forgot it gives back its jobs at the end.
-        self.consumers: list[SqliteConsumer] = []
-        self._waiting: ResultWaiter | None = None
+    Args:
+        address: an absolute path. With `unsafe_fs=1` it may be on any file system. With `share=1` dibs creates its
+            tables in a database that has others.
+        handover_timeout: the most seconds that a write waits for other writers.
+        may_create: create the file if it is missing.
+    """
 
-    def is_usable(self) -> bool:
-        """Tell whether this is this process's own, and still the file at that path."""
-        return self.store.pid == os.getpid() and not self.store.is_replaced
+    capabilities = Capabilities(
+        server=f"SQLite {sqlite3.sqlite_version}",
+        is_durable=True,
+        is_shared=True,
+        priorities=10,
+        delay_step=0.001,
+        has_atomic_settle=True,
+        pushes_deliveries=False,
+        refuses_duplicates=True,
+        counts_deaths=True,
+        counts_held=True,
+        lists_queues=True,
+        has_ledger=True,
+        is_ledger_exact=True,
+        body_bytes=MAX_BODY_BYTES,
+    )
 
-    def is_held(self) -> bool:
-        """Tell whether the calling thread holds a lock that a send may need."""
-        return is_held(self.commits.turn) or is_held(self.store.fair_lock.mutex) or is_held(self.store.lending)
+    def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
+        self._path = Path(address.path or "")
+        self.location = str(self._path)
+        self._timeout = handover_timeout
+        self._may_create = may_create
+        self._may_share = address.options.get("share") == "1"
+        self._is_unsafe = address.options.get("unsafe_fs") == "1"
+        self._opened: OpenDatabase | None = None
+        self._is_path_checked = False
+        #: For the jobs that are stored without the store.
+        self._space = Space(Path(os.path.realpath(self._path)))
+        #: Per process, as a fork may happen while another thread holds it.
+        self._opening: dict[int, threading.RLock] = {}
 
     @contextmanager
-    def connection(self) -> Iterator[sqlite3.Connection]:
-        """Lend the connection for everything but sending, to one thread at a time."""
-        refuse_reentry(self.store.lending)
-        with self.store.lending:
-            yield self._connection
+    def session(self, *, checks_deadlock: bool = False) -> Iterator[SqliteSession]:
+        """Lend the process's shared session. See `Engine.session`."""
+        opened = self._open()
+        if checks_deadlock:
+            if opened.store.lending.acquire(timeout=TIMEOUT):
+                opened.store.lending.release()
+            else:  # the thread that has the connection may be waiting for this one
+                refuse_deadlock(opened.store.path)
+        with opened.connection():
+            yield opened.session
 
-    @contextmanager
-    def snapshot(self) -> Iterator[sqlite3.Connection]:
-        """Lend a connection whose reads all see the file as it is at the first of them."""
-        with self.connection() as connection, self.store.read():
-            connection.execute("BEGIN")
-            try:
-                self.store.in_transaction.add(connection)
-                yield connection
-            finally:
-                self.store.in_transaction.discard(connection)
-                connection.execute("ROLLBACK")
+    def snapshot(self) -> AbstractContextManager[sqlite3.Connection]:
+        """See `Engine.snapshot`."""
+        return self._open().snapshot()
 
-    def erase_log(self) -> None:
-        """Try once to erase deleted jobs from the WAL. If that fails, later writes overwrite them."""
-        with suppress(BrokerError), self.connection() as connection:
-            self.store.erase_log(connection)
+    def send(self, jobs: NewJobs) -> None:
+        """Return when the jobs are on disk. Concurrent sends share a commit."""
+        if self.is_interrupted():
+            # This must not use the locks of the interrupted call. Idle workers notice the jobs within a second.
+            self._space.admit_aside(jobs.size)
+            caller_transaction.store_aside(jobs, self._check_path(), timeout=self._timeout, may_share=self._may_share)
+        else:
+            self._open().commits.send(PendingWrite(jobs))
 
-    def waiting(self, prefix: str) -> ResultWaiter:
-        """Return what this process waits with for jobs of its namespace to end: a thread, from the first time on."""
-        with self.store.lending:
-            if self._waiting is None:
-                self._waiting = ResultWaiter(self.store, self.waiters, prefix=prefix)
-                close_with(self, self._waiting)
-            return self._waiting
+    def send_in(self, connection: object, jobs: NewJobs) -> None:
+        """Insert jobs in the caller's own transaction on the same file. They exist once the caller commits.
 
-    def _close_store(self) -> None:
-        """Close the store while no other thread enqueues or reads."""
-        with self.commits.turn, self.store.lending:
-            self.store.close()
+        If no transaction is open, one is begun, as the `sqlite3` module does before an INSERT. Idle workers notice
+        the jobs within a second of the commit. Automatic checkpoints are switched off on the connection, because the
+        workers make them; see `open_connection`. See `caller_transaction.unwrap` for the kinds of connections.
+
+        Raises:
+            UsageError: the connection is to another file, or is in autocommit mode without a transaction.
+            StoreUnusable: the file may not be shared, or has the tables of another version.
+            JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
+        """
+        unwrapped = caller_transaction.unwrap(connection)
+        with caller_transaction.default_text(unwrapped):
+            if not unwrapped.in_transaction and (self._opened is not None or not blocks_wal(unwrapped, self._path)):
+                self._open()  # switches to WAL and migrates, which would wait for the caller's own lock
+            elif not self._is_path_checked:
+                self._check_path()
+            self._space.admit_aside(jobs.size)
+            caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
+
+    def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
+        """See `Engine.join`."""
+        return self._open().join(queues)
+
+    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
+        """See `Engine.watch`."""
+        return self._open().waiting(prefix).watch(job_id, is_ours=is_ours)
 
     def close(self) -> None:
-        """Close everything, consumers first. What a forked child has from its parent is only forgotten."""
-        if self.store.pid != os.getpid():
-            self.store.abandon()
-            if self._waiting is not None:
-                self._waiting.abandon()
-            return
-        with ExitStack() as stack:  # all of it, though one should fail
-            stack.callback(self.board.close)
-            stack.callback(self.waiters.close)
-            stack.callback(self._close_store)
-            if self._waiting is not None:
-                stack.callback(self._waiting.close)
-            for consumer in self.consumers:
-                stack.callback(consumer.close)
+        """See `Engine.close`."""
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            opened.close()
+
+    def is_interrupted(self) -> bool:
+        """See `Engine.is_interrupted`."""
+        opened = self._opened
+        return any(map(is_held, list(self._opening.values()))) if opened is None else opened.is_held()
+
+    def check_storage(self) -> None:
+        """Raise if the disk is nearly full, or if a page cannot be written and synced."""
+        opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
+        if opened is None or opened.store.pid != os.getpid():
+            opened = self._open()
+        store = opened.store
+        with opened.connection() as connection, store.read():
+            if (room := store.space.measure(connection)) is not None:
+                store.space.admit(room.without_wal(), room.reserve // 8)  # so it also fails while only small jobs fit
+            store.limit_waiting(connection, _CHECK_TIMEOUT)
+            try:
+                with store.write(connection):
+                    write_version(connection)
+            finally:
+                store.limit_waiting(connection, self._timeout)
+
+    def examine(self, *, is_deep: bool) -> Facts:
+        """Examine the file and its surroundings."""
+        path = Path(os.path.realpath(self._path))
+        store = diagnostics.look(path, is_allowed=self._is_unsafe, is_deep=is_deep)
+        is_usable = store.trouble is None and store.schema == SCHEMA_VERSION and store.has_run_directory
+        is_usable = is_usable and (self._is_unsafe or not store.is_network)
+        return Facts(
+            location=self.location,
+            server=self.capabilities.server,
+            store=store,
+            has_queues=is_usable,
+            has_jobs=is_usable,
+            has_workers=is_usable,
+        )
+
+    def identify(self) -> str:
+        """Return the file's device and inode, or "" if it is missing."""
+        try:
+            found = self._path.stat()
+        except FileNotFoundError:
+            return ""
+        return f"sqlite file {found.st_dev}:{found.st_ino}"
+
+    @contextmanager
+    def lock_moves(self) -> Iterator[None]:
+        """Hold a file lock."""
+        store = self._open().store
+        with store.read():
+            descriptor = open_file(store.directory / "move.lock")
+        try:
+            with store.read():
+                is_locked = try_lock(descriptor)
+            if not is_locked:
+                raise BrokerBusy(
+                    f"Another process is moving jobs from {store.path}. Wait until it has finished, or stop it."
+                )
+            yield
+        finally:
+            os.close(descriptor)
+
+    def _check_path(self) -> Path:
+        path = Path(os.path.realpath(self._path))
+        check_path(path, may_create=self._may_create, is_checked=not (self._is_unsafe or self._is_path_checked))
+        self._is_path_checked = True
+        return path
+
+    def _open(self) -> OpenDatabase:
+        """Return the open file. Open it first if this process has not, or if it was replaced."""
+        opened = self._opened
+        if opened is not None and opened.is_usable():
+            return opened
+        with self._opening.setdefault(os.getpid(), threading.RLock()):
+            opened = self._opened
+            if opened is None or not opened.is_usable():
+                self.close()
+                store = Store(
+                    self._path,
+                    timeout=self._timeout,
+                    may_create=self._may_create,
+                    may_share=self._may_share,
+                    is_checked=not self._is_unsafe,
+                )
+                opened = self._opened = OpenDatabase(store, timeout=self._timeout)
+            return opened

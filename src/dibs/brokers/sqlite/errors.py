@@ -42,9 +42,6 @@ _TEXTS = {
 #: The codes that a missing permission can cause.
 _DENIED = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM, sqlite3.SQLITE_CANTOPEN}
 
-#: What SQLite and its driver raise for the values of one row: it does not concern the rows of others.
-FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
-
 #: What goes wrong behind the commit's last write: it may be found there after a crash, or by nobody.
 _BEHIND_THE_COMMIT = {sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_SHMMAP, sqlite3.SQLITE_IOERR_SHMSIZE}
 

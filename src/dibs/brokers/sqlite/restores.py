@@ -6,13 +6,9 @@ bring back jobs as running that have ended since the backup.
 
 from __future__ import annotations
 
-import json
 import sqlite3
-from collections.abc import Collection
 from pathlib import Path
 
-from dibs.brokers.sqlite import cancels
-from dibs.brokers.sqlite.gate import parking
 from dibs.errors import StoreGone
 
 # Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
@@ -21,12 +17,6 @@ SELECT DISTINCT receipt >> ?1 FROM dibs_jobs
 WHERE state = 2 AND receipt >= 1 << ?1 AND receipt >> ?1 NOT IN (SELECT id FROM dibs_workers)
 """
 _RUNNING = "SELECT seq, receipt FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ?"
-# Served by the primary key.
-_REQUEUE = """
-UPDATE dibs_jobs SET state = 0, receipt = NULL, started = NULL
-WHERE (seq, receipt) IN (SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))
-RETURNING id, queue
-"""
 
 
 def restored(path: Path) -> StoreGone:
@@ -45,10 +35,3 @@ def find_unregistered(connection: sqlite3.Connection, claim_bits: int) -> list[i
 def find_running(connection: sqlite3.Connection, first: int, last: int) -> set[tuple[int, int]]:
     """Return the place and receipt of each running job in this range of receipts."""
     return set(connection.execute(_RUNNING, (first, last)))
-
-
-def requeue(connection: sqlite3.Connection, receipts: Collection[tuple[int, int]]) -> tuple[list[str], list[str]]:
-    """Make these running jobs ready. Return the queue of each, and the ids of those that were cancelled instead."""
-    queues = dict(connection.execute(_REQUEUE, (json.dumps(list(receipts)),)).fetchall())
-    parking.park(connection, list(queues))
-    return list(queues.values()), cancels.carry_out(connection) if queues and cancels.asked(connection) else []

@@ -8,7 +8,6 @@ is a hint: whoever waits also looks by itself, once a second.
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import threading
 import time
@@ -36,11 +35,6 @@ _LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5
 #: Seconds between looks that find nothing, at the most: where others' jobs share bits with those that are waited for
 #: there is no end of wake-ups, and looking shall not take more than half of a thread's time.
 _LONGEST_REST = 0.005
-
-# Served by the index of the ids.
-_THERE = """
-SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?1)) AND substr(queue, 1, length(?2)) = ?2
-"""
 
 _FORGOTTEN = Ending(status="forgotten")
 
@@ -170,13 +164,10 @@ class ResultWaiter:
             with NO_FORK, self._store.read():  # else the child had SQLite's own locks taken, and would wait for ever
                 if is_checked:
                     self._store.check(self._connection)
-                ended: dict[str, Ending | None] = dict(queries.endings(self._connection, ids, prefix=self._prefix))
-                left = [job_id for job_id in ids if job_id not in ended]
-                there = {job_id for (job_id,) in self._connection.execute(_THERE, (json.dumps(left), self._prefix))}
+                ended = queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
         except BrokerError as error:
             self._fail(error)
             return 0
-        ended |= {job_id: missing for job_id in left if job_id not in there}
         for job_id, ending in ended.items():
             with self._lock:
                 futures = self._futures.pop(job_id, [])

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import sqlite3
 import time
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from dibs.brokers.sqlite.space import deleting
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sqlite.errors import DiskFull
+from dibs.brokers.sqlite.space import deleting, shrinking
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import pruning
-from dibs.model.message import now_ms
+from dibs.model.message import Delivery, now_ms
 from dibs.model.raised import CLASS_LINE, error_class, gist
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 
@@ -30,10 +32,7 @@ _WARN_EVERY = 60.0
 _ERROR_LENGTH = 120
 _NO_RESULT = "the disk was full"
 
-# Served by dibs_over, in its order.
-_FINISHED = "SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended <= ? LIMIT ?"
-# Served by the primary keys.
-_DELETE = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
+# Served by the primary key.
 _DELETE_RUNS = "DELETE FROM dibs_runs WHERE rowid IN (SELECT rowid FROM dibs_runs ORDER BY rowid LIMIT ?)"
 
 
@@ -44,12 +43,54 @@ class Shortage:
         self._store = store
         self._connection = connection
         self._next_warning = self._next_search = 0.0
+        #: The receipts that a failed `settle` did record. The worker passes them again.
+        self._recorded: set[Receipt] = set()
 
     @property
     def is_on(self) -> bool:
         """Whether the last measurement found little space."""
         room = self._store.space.room
         return room is not None and room.is_low
+
+    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+        """See `WorkerSession.claim`."""
+        try:
+            return write(limit, False)
+        except DiskFull:
+            self.relieve(is_idle=False)
+            return shrinking(lambda most: write(most, True), limit)
+
+    def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
+        """See `WorkerSession.settle`."""
+        if self.is_on or self._recorded:
+            return self._settle_sparingly(write, outcomes)
+        try:
+            return write(outcomes)
+        except DiskFull:
+            return self._settle_sparingly(write, outcomes)
+
+    def _settle_sparingly(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
+        """Record outcomes with as little space as possible, and return the lost deliveries."""
+        left = [(each, shorten(outcome)) for each, outcome in outcomes if each.receipt not in self._recorded]
+        lost: list[Delivery] = []
+
+        def record(most: int) -> int:
+            lost.extend(write(left[:most]))
+            self._recorded.update(each.receipt for each, _ in left[:most] if each not in lost)
+            del left[:most]
+            return most
+
+        most = len(left)
+        while left:
+            self.relieve(is_idle=False)
+            try:
+                most = shrinking(record, min(2 * most, len(left)))
+            except DiskFull:
+                if not self.forget():
+                    left[0] = (left[0][0], without_result(left[0][1]))
+                    deleting(self._connection, record, 1)
+        self._recorded.clear()
+        return lost
 
     def relieve(self, *, is_idle: bool) -> bool:
         """Delete some history if that helps this worker, or lets producers enqueue again. True: there may be more."""
@@ -78,11 +119,7 @@ class Shortage:
     def _forget_jobs(self, ended: int) -> bool:
         def delete(most: int) -> bool:
             with self._store.write(self._connection, size=most * 256):
-                found = dict(self._connection.execute(_FINISHED, (ended, most)).fetchall())
-                if found:
-                    self._connection.execute(_DELETE, (json.dumps(list(found)),))
-                    pruning.forget(self._connection, found.values())
-            return bool(found)
+                return pruning.prune_early(self._connection, ended, most) > 0
 
         return deleting(self._connection, delete, _AT_ONCE)
 

@@ -21,10 +21,11 @@ from typing import Any, Literal, NoReturn
 from dibs.brokers.sqlite import forking, migration
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.sqlite.deadlocks import OwnConnection, refuse_deadlock
-from dibs.brokers.sqlite.errors import FAULTS, Busy, DiskFull, is_busy, replaced, torn, translate, translated
+from dibs.brokers.sqlite.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.fairlock import FairLock
 from dibs.brokers.sqlite.files import Files, has_removed_index
 from dibs.brokers.sqlite.filesystem import check_filesystem
+from dibs.brokers.sqlite.job_table import FAULTS
 from dibs.brokers.sqlite.locks import writers
 from dibs.brokers.sqlite.path_checks import check_place
 from dibs.brokers.sqlite.permissions import make_directory

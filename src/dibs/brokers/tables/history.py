@@ -6,7 +6,6 @@ no transaction.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from heapq import merge
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.schema import insert_into, select_list
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
@@ -98,7 +98,7 @@ class Begun(NamedTuple):
     queue: str
 
 
-def add(connection: sqlite3.Connection, tally: MinuteSums) -> list[Begun]:
+def add(connection: Connection, tally: MinuteSums) -> list[Begun]:
     """Add a batch's sums, in a write transaction; return what is still to be counted."""
     begun = []
     for minute, queue, sums in tally.rows():
@@ -108,32 +108,30 @@ def add(connection: sqlite3.Connection, tally: MinuteSums) -> list[Begun]:
     return begun
 
 
-def uncounted(connection: sqlite3.Connection, minute: int) -> list[str]:
+def uncounted(connection: Connection, minute: int) -> list[str]:
     """Return the queues, with their namespaces, of which nobody has counted in this minute how many jobs wait."""
     return [name for (name,) in connection.execute(_UNCOUNTED, {"minute": minute})]
 
 
-def set_depths(connection: sqlite3.Connection, depths: Mapping[Begun, int]) -> None:
+def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
     """Write how many jobs waited, and forget the minutes that are too old by then."""
     connection.executemany(_SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
     forget(connection, max(each.minute for each in depths))
 
 
-def forget(connection: sqlite3.Connection, now: int) -> None:
+def forget(connection: Connection, now: int) -> None:
     """Forget the minutes that are too old."""
     connection.execute(_PRUNE, (now - KEPT,))
 
 
-def minutes(
-    connection: sqlite3.Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()
-) -> list[Minute]:
+def minutes(connection: Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()) -> list[Minute]:
     """Return what was recorded by minute and queue. See `Ledger.minutes`."""
     rows = connection.execute(_MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
     return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
 
 def runs(
-    connection: sqlite3.Connection,
+    connection: Connection,
     since: int,
     *,
     now: int,
@@ -167,9 +165,7 @@ def runs(
     return PastRuns(sorted(found.values(), key=_latest), whole_since)
 
 
-def failures(
-    connection: sqlite3.Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()
-) -> list[Failure]:
+def failures(connection: Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()) -> list[Failure]:
     """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
     wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
     queues = connection.execute(_QUEUES, wanted).fetchall()

@@ -1,17 +1,18 @@
-"""Forgetting jobs: those that are over and past their time, and what is kept of a job beside its row."""
+"""Deletes finished jobs whose `keep` has passed, and the rows that belong to a deleted job. Begins no transaction."""
 
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Collection
 
 from dibs.brokers.tables import tags
+from dibs.brokers.tables.connection import Connection
 
 # Served by dibs_over.
 _FORGETTABLE = """
 SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT ?
 """
+_ENDED_BY = "SELECT seq, id FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended <= ? LIMIT ?"
 _HAS_FORGETTABLE = "SELECT 1 FROM dibs_jobs WHERE state IN (4, 5) AND state >= 4 AND ended + keep < ? LIMIT 1"
 # Served by the primary keys, dibs_runs_of and dibs_merges_into.
 _FORGET = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
@@ -25,22 +26,30 @@ _FORGET_MERGES = "DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_e
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
 
 
-def has_forgettable(connection: sqlite3.Connection, now: int) -> bool:
-    """Tell whether there is anything for `prune` to do."""
+def has_forgettable(connection: Connection, now: int) -> bool:
+    """Tell whether `prune` would delete a job."""
     return connection.execute(_HAS_FORGETTABLE, (now,)).fetchone() is not None
 
 
-def prune(connection: sqlite3.Connection, now: int, limit: int) -> int:
-    """Forget at most `limit` jobs that were over longer ago than they are to be kept. Returns how many."""
-    found = connection.execute(_FORGETTABLE, (now, limit)).fetchall()
+def prune(connection: Connection, now: int, limit: int) -> int:
+    """Delete at most `limit` jobs whose `keep` has passed, and return their number."""
+    return _delete(connection, connection.execute(_FORGETTABLE, (now, limit)).fetchall())
+
+
+def prune_early(connection: Connection, ended: int, limit: int) -> int:
+    """Do as `prune` for jobs that were done or cancelled by the time `ended`, whatever their `keep`."""
+    return _delete(connection, connection.execute(_ENDED_BY, (ended, limit)).fetchall())
+
+
+def _delete(connection: Connection, found: list[tuple[int, str]]) -> int:
     if found:
         connection.execute(_FORGET, (json.dumps([seq for seq, _ in found]),))
         forget(connection, [job_id for _, job_id in found])
     return len(found)
 
 
-def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
-    """Forget all that there is beside the rows of these jobs, which are gone."""
+def forget(connection: Connection, ids: Collection[str]) -> None:
+    """Delete the runs, notes, tags, merged calls and bodies of these deleted jobs."""
     forget_lives(connection, ids)
     has_bodies, has_tags, has_merges = connection.execute(_IN_USE).fetchone()
     if has_tags:
@@ -51,14 +60,14 @@ def forget(connection: sqlite3.Connection, ids: Collection[str]) -> None:
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
 
 
-def forget_lives(connection: sqlite3.Connection, ids: Collection[str]) -> None:
-    """Forget the runs, progress and log of these jobs."""
+def forget_lives(connection: Connection, ids: Collection[str]) -> None:
+    """Delete the runs, progress and log of these jobs."""
     if connection.execute(_HAS_LIVES).fetchone() == (0,):
-        return  # as where no job fails and none says anything of itself: one look for all of them
+        return  # the usual case if no job fails or reports progress
     connection.execute(_FORGET_RUNS, (json.dumps(list(ids)),))
     forget_notes(connection, ids)
 
 
-def forget_notes(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+def forget_notes(connection: Connection, ids: Collection[str]) -> None:
     """Delete the progress and log of these jobs."""
     connection.execute(_FORGET_NOTES, (json.dumps(list(ids)),))

@@ -6,7 +6,6 @@ Begins and ends no transaction. No content of a row makes a read fail, whichever
 from __future__ import annotations
 
 import json
-import sqlite3
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator
@@ -16,6 +15,7 @@ from typing import Any
 import msgspec
 
 from dibs.brokers.tables import tags
+from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import select_list
 from dibs.ledger.job_info import (
     ENDED,
@@ -49,7 +49,7 @@ _CHECKED_AT_ONCE = 100
 #: The body of a job, for a query of dibs_jobs: its own, or the one that stands apart.
 BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
 
-#: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sqlite.gate`.
+#: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
 PARKED = 32_503_680_000_000
 IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
 #: The time at which a job is really due.
@@ -153,6 +153,7 @@ _ENDINGS = """
 SELECT id, state, private, result, note, reason, ifnull(death_error, error) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND +queue BETWEEN ? AND ?
 """
+_EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +queue BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
 
@@ -167,7 +168,7 @@ def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
     return {"low": prefix, "high": prefix + _LAST_CHARACTER, "hidden": json.dumps(list(hidden))}
 
 
-def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
+def job(connection: Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
     """Return all that is known of a job; None: nobody knows it.
 
     Args:
@@ -179,7 +180,7 @@ def job(connection: sqlite3.Connection, id: str, *, prefix: str = "") -> JobInfo
     return None if row is None else _with_details(connection, _to_info(_Summary(*row), now=now_ms(), prefix=prefix))
 
 
-def find(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = "") -> list[JobInfo]:
+def find(connection: Connection, ids: Collection[str], *, prefix: str = "") -> list[JobInfo]:
     """Return the known jobs among these. See `Ledger.find`."""
     now = now_ms()
     rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
@@ -188,7 +189,7 @@ def find(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = 
 
 
 def jobs(
-    connection: sqlite3.Connection,
+    connection: Connection,
     selection: JobSelection,
     *,
     prefix: str = "",
@@ -245,19 +246,19 @@ def jobs(
     return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
 
 
-def queues(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+def queues(connection: Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
     """Return the names of the queues that there were. See `scope` for the arguments."""
     rows = connection.execute(_QUEUES, (prefix, prefix + _LAST_CHARACTER)).fetchall()
     return frozenset(name.removeprefix(prefix) for (name,) in rows if name not in hidden)
 
 
-def tasks(connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
+def tasks(connection: Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
     """Return the names of the tasks that have recorded jobs. See `scope` for the arguments."""
     return frozenset(task for (task,) in connection.execute(_TASKS, scope(prefix, hidden)))
 
 
 def backlog(
-    connection: sqlite3.Connection, *, prefix: str = "", hidden: Collection[str] = (), budget: float = 3.0
+    connection: Connection, *, prefix: str = "", hidden: Collection[str] = (), budget: float = 3.0
 ) -> Backlog:
     """Return how many jobs are ready or delayed, by queue and task.
 
@@ -280,15 +281,26 @@ def backlog(
     return Backlog(found, is_cut)
 
 
-def endings(connection: sqlite3.Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
+def endings(connection: Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
     """Return how those of these jobs ended that are over. `prefix`: the namespace with its dot, or ""."""
     bounds = prefix, prefix + _LAST_CHARACTER
     rows = connection.execute(_ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
     return {job_id: _to_ending(values) for job_id, *values in rows}
 
 
+def outcomes(
+    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None
+) -> dict[str, Ending | None]:
+    """Return `endings`, and `missing` for each id that no job has. Unfinished jobs are left out."""
+    ended = endings(connection, ids, prefix=prefix)
+    left = [job_id for job_id in ids if job_id not in ended]
+    rows = connection.execute(_EXISTING, (json.dumps(left), prefix, prefix + _LAST_CHARACTER))
+    existing = {job_id for (job_id,) in rows}
+    return {**ended, **{job_id: missing for job_id in left if job_id not in existing}}
+
+
 def _candidates(
-    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, *, has_tasks: bool
+    connection: Connection, wanted: dict[str, Any], selection: JobSelection, *, has_tasks: bool
 ) -> Iterator[tuple[int, int | None]]:
     """Yield positions for the cursor, downwards, each with the `seq` of its job if that is selected."""
     if selection.tags:
@@ -306,7 +318,7 @@ def _candidates(
 
 
 def _tagged(
-    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection
+    connection: Connection, wanted: dict[str, Any], selection: JobSelection
 ) -> Iterator[tuple[int, int | None]]:
     """Yield candidates from the smallest set: the jobs with one of the tags, or those in the selected states."""
     has_choice = len(selection.tags) > 1 or selection.statuses is not None
@@ -319,9 +331,7 @@ def _tagged(
             yield position, seq if headers and tags.match(selection.tags, headers) else None
 
 
-def _places(
-    connection: sqlite3.Connection, wanted: dict[str, Any], selection: JobSelection, most: int
-) -> list[int] | None:
+def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelection, most: int) -> list[int] | None:
     """Return each `seq` of the selected ids or states, downwards. None if the states have more than `most` jobs."""
     if selection.ids is not None:
         named = json.dumps(list(selection.ids))
@@ -364,7 +374,7 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
     )
 
 
-def _with_details(connection: sqlite3.Connection, info: JobInfo) -> JobInfo:
+def _with_details(connection: Connection, info: JobInfo) -> JobInfo:
     """Add the fields that a list leaves out."""
     details = connection.execute(_DETAILS, (info.id,)).fetchone()
     if details is None:  # RabbitMQ's index is read without a transaction

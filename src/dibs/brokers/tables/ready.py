@@ -5,7 +5,7 @@ It reads only the front of a queue at each priority, so its cost does not grow w
 
 from __future__ import annotations
 
-import sqlite3
+from dibs.brokers.tables.connection import Connection
 
 #: Jobs read per priority. More than one, because a job that was delayed keeps its early position.
 _FRONT = 1000
@@ -23,7 +23,7 @@ WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
 
 
-def ready_times(connection: sqlite3.Connection, queue: str, *, now: int, extra: int = 0) -> dict[str, int]:
+def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0) -> dict[str, int]:
     """Return when each job at the front of a queue became ready, by id. Jobs without a time are left out.
 
     Args:

@@ -8,8 +8,9 @@ an added table, and their retry of a job resets its added columns to NULL.
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
+
+from dibs.brokers.tables.connection import Connection
 
 SCHEMA_VERSION = 3
 
@@ -72,9 +73,6 @@ ADDITIONS = {
     "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
 }
 
-#: The connection of `enqueue_in` is used through a cursor, which ignores the caller's row factory.
-Database = sqlite3.Connection | sqlite3.Cursor
-
 _MISSING = """
 SELECT wanted.key FROM json_each(?) AS wanted
 WHERE value NOT IN (SELECT name FROM sqlite_schema) AND NOT EXISTS (
@@ -84,7 +82,7 @@ ORDER BY wanted.key
 """
 
 
-def create(connection: Database) -> None:
+def create(connection: Connection) -> None:
     """Create all tables in a file that has none of them."""
     for statement in statements():
         connection.execute(statement)
@@ -100,30 +98,30 @@ def statements() -> Iterator[str]:
     text = resources.files("dibs.brokers.tables").joinpath("schema.sql").read_text("utf-8")
     for line in text.splitlines(keepends=True):
         statement += line
-        if sqlite3.complete_statement(statement):
+        if line.partition("--")[0].rstrip().endswith(";"):
             yield statement
             statement = ""
 
 
-def read_version(connection: Database) -> int | None:
+def read_version(connection: Connection) -> int | None:
     """Return the schema version of the file."""
     row = connection.execute("SELECT version FROM dibs_meta").fetchone()
     return row[0] if row else None
 
 
-def write_version(connection: Database) -> None:
+def write_version(connection: Connection) -> None:
     """Store the current schema version. This writes a page even if the version is unchanged."""
     connection.execute("DELETE FROM dibs_meta")
     connection.execute("INSERT INTO dibs_meta (version) VALUES (?)", (SCHEMA_VERSION,))
 
 
-def missing(connection: Database) -> list[str]:
+def missing(connection: Connection) -> list[str]:
     """Return the statements of the additions that the file lacks."""
     names = list(ADDITIONS)
     return [ADDITIONS[names[index]] for (index,) in connection.execute(_MISSING, (json.dumps(names),))]
 
 
-def extend(connection: Database) -> None:
+def extend(connection: Connection) -> None:
     """Create the additions that the file lacks."""
     for statement in missing(connection):
         connection.execute(statement)

@@ -7,13 +7,12 @@ tags and may use the id again; `find_orphans` finds what it left.
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from dibs.brokers.tables.schema import Database
+from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import read_tags
 from dibs.model.selection import TagFilter, match_all
 
@@ -74,35 +73,35 @@ def match(filters: Collection[TagFilter], stored: str | None) -> bool:
     return not filters or match_all(filters, read_tags(read_headers(stored)))
 
 
-def store(connection: Database, tags: Mapping[str, Mapping[str, str]]) -> None:
+def store(connection: Connection, tags: Mapping[str, Mapping[str, str]]) -> None:
     """Replace the indexed tags of jobs, which are given by id."""
     if tags:
         remove(connection, tags)
         connection.executemany(_INSERT, [(job, *tag) for job, own in tags.items() for tag in own.items()])
 
 
-def remove(connection: Database, ids: Collection[str]) -> None:
+def remove(connection: Connection, ids: Collection[str]) -> None:
     """Delete the indexed tags of these jobs."""
     connection.execute(_REMOVE, (json.dumps(list(ids)),))
 
 
-def find_orphans(connection: sqlite3.Connection, after: int, limit: int) -> tuple[list[str], int]:
+def find_orphans(connection: Connection, after: int, limit: int) -> tuple[list[str], int]:
     """Check `limit` rows. Return the ids that have no job, and the next value of `after`, which is 0 at the end."""
     count, last, ids = connection.execute(_ORPHANS, (after, limit)).fetchone()
     return json.loads(ids), last if count == limit else 0
 
 
-def remove_orphans(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
     """Delete the tags of these ids, unless a job has the id again."""
     connection.execute(_REMOVE_ORPHANS, (json.dumps(list(ids)),))
 
 
-def count(connection: sqlite3.Connection, tag: TagFilter, most: int) -> int:
+def count(connection: Connection, tag: TagFilter, most: int) -> int:
     """Count the rows that match, up to `most`."""
     return int(connection.execute(_COUNT, _parameters(tag) | {"most": most}).fetchone()[0])
 
 
-def search(connection: sqlite3.Connection, tag: TagFilter, before: int, seqs: Sequence[int] | None) -> Iterator[int]:
+def search(connection: Connection, tag: TagFilter, before: int, seqs: Sequence[int] | None) -> Iterator[int]:
     """Yield the numbers of the rows that match, downwards from `before`. With `seqs`, only those of these jobs."""
     parameters = _parameters(tag) | {"before": before}
     if seqs is not None:
@@ -118,7 +117,7 @@ def search(connection: sqlite3.Connection, tag: TagFilter, before: int, seqs: Se
         yield from _numbers(connection, _EXACT, parameters)
 
 
-def _numbers(connection: sqlite3.Connection, statement: str, parameters: Mapping[str, object]) -> Iterator[int]:
+def _numbers(connection: Connection, statement: str, parameters: Mapping[str, object]) -> Iterator[int]:
     return (number for (number,) in connection.execute(statement, parameters))
 
 

@@ -1,4 +1,4 @@
-"""Which queues and jobs of a shared file belong to an app.
+"""Which queues and jobs of a shared database belong to an app.
 
 A stored name does not tell: `billing.mail` is queue `mail` of the namespace `billing`, or a queue of an app without
 a namespace. So an app records its claim when it declares a queue with a dot. If no app has claimed such a queue, it
@@ -8,8 +8,9 @@ belongs to each namespace that its name begins with.
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Collection, Mapping
+
+from dibs.brokers.tables.connection import Connection
 
 # Reads the list of queues, and the primary key of dibs_owners for each.
 _FOREIGN_QUEUES = """
@@ -28,11 +29,11 @@ CLAIM = "INSERT OR IGNORE INTO dibs_owners (queue, namespace) VALUES (?, ?)"
 
 
 class Ownership:
-    """An app's part of the file.
+    """An app's part of the database.
 
     Args:
         prefix: the namespace with its dot, or "".
-        own_queues: queues of the app that it may not have declared in this file. None means that there is no app,
+        own_queues: queues of the app that it may not have declared in this database. None means that there is no app,
             so no queue is foreign and none is claimed.
     """
 
@@ -45,14 +46,14 @@ class Ownership:
         if self._own_queues is not None:
             self._own_queues.update(queues)
 
-    def foreign_queues(self, connection: sqlite3.Connection, named: Collection[str] = ()) -> frozenset[str]:
+    def foreign_queues(self, connection: Connection, named: Collection[str] = ()) -> frozenset[str]:
         """Return the stored names that begin with the prefix but are another app's, except the `named` queues."""
         if self._own_queues is None:
             return frozenset()
         found = frozenset(name for (name,) in connection.execute(_FOREIGN_QUEUES, {"prefix": self.prefix}))
         return found.difference(self.prefix + name for name in (*self._own_queues, *named))
 
-    def own_jobs(self, connection: sqlite3.Connection, jobs: Mapping[str, str]) -> Mapping[str, str]:
+    def own_jobs(self, connection: Connection, jobs: Mapping[str, str]) -> Mapping[str, str]:
         """Return the entries of `jobs`, a mapping to job ids, whose job is not in a foreign queue."""
         if not (queues := self.foreign_queues(connection)):
             return jobs
@@ -60,7 +61,7 @@ class Ownership:
         foreign = {job_id for (job_id,) in rows}
         return {asked: job_id for asked, job_id in jobs.items() if job_id not in foreign}
 
-    def missing_claims(self, connection: sqlite3.Connection, queues: Collection[str]) -> list[tuple[str, str]]:
+    def missing_claims(self, connection: Connection, queues: Collection[str]) -> list[tuple[str, str]]:
         """Return the parameters of `CLAIM` for those of the app's queues that need one."""
         if self._own_queues is None:
             return []

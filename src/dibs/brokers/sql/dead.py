@@ -1,30 +1,30 @@
-"""The dead letters of a queue: seen, replayed, dropped. Done in small steps, so that others get their turns.
+"""Reads, replays and drops the dead letters of a queue, in batches, so that other writers are not blocked.
 
-Costs by the letters that are looked at: the index is in their order and has their times, so a page behind some
-letter, or of some hours, is found at once. No index has their tasks and reasons: those, and tags, are read
-row by row.
+The index is ordered by the time of death, so a page after some letter, or of some hours, is found at once. Tasks,
+reasons and tags have no index and are read row by row.
 """
 
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from dibs.brokers.sqlite import rows
-from dibs.brokers.sqlite.gate import merges, parking
-from dibs.brokers.sqlite.space import deleting
-from dibs.brokers.sqlite.store import Store
-from dibs.brokers.tables import pruning, queries, tags
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.job_table import Place
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.tables import queries, tags
+from dibs.brokers.tables.connection import Connection
 from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
 
-#: Rows looked at per read, and changed per transaction.
+#: The rows per read, and per write transaction.
 BATCH = 1000
-#: Beyond all times and places: the largest integer that SQLite has.
+#: The largest stored integer, which is beyond every time and `seq`.
 _END = 2**63 - 1
 
 # Each of the next three queries returns a position, the job's id, whether task and reason match, and the headers.
@@ -39,7 +39,7 @@ AND seq <= :last ORDER BY ended, seq LIMIT :limit
 """
 _WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
 _CAUSES = f"SELECT {_CANDIDATE}, task, ifnull(reason, ''), ifnull(death_error, '') {_RANGE}"
-# Served by the index of the ids; the plus signs keep SQLite from going through all the dead instead.
+# Served by the index of the ids; the plus signs rule out a scan of all dead letters.
 _NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND +queue = :queue
@@ -47,56 +47,28 @@ WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND +queue = :que
 """  # noqa: S608 -- of constants
 _PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND +queue = ? AND +state = 3"
 _LAST = "SELECT ifnull(max(seq), 0) FROM dibs_jobs"
-# Served by the primary key. The id tells whether it is still the same job: a free seq is given again.
+# Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
 _LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3"  # noqa: S608
-# The last run is stored in the job's row, which a replay resets.
-_KEEP_RUN = """
-INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
-SELECT id, attempt, started, ended, worker, 'dead', iif(private, NULL, ifnull(death_error, error))
-FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3 AND started IS NOT NULL
-"""
-# Moves the row to the end of the line. It waits from now on, not since it was handed over.
-_REPLAY = """
-UPDATE dibs_jobs SET seq = (SELECT max(seq) + 1 FROM dibs_jobs), state = 0, expires = NULL, returns = 0,
-       due = CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER),
-       attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL, started = NULL, ended = NULL, worker = NULL,
-       error = NULL, reason = NULL, death_error = NULL
-WHERE seq = ? AND +id = ? AND +state = 3
-"""
-_DROP = "DELETE FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3"
-
-#: A row's `seq` and its job's id.
-_Place = tuple[int, str]
 
 
 class DeadLetters:
-    """Those of one queue."""
+    """The dead letters of one queue. `prefix` is the namespace with its dot, or ""."""
 
-    def __init__(
-        self, store: Store, lend: Callable[[], AbstractContextManager[sqlite3.Connection]], queue: str, *, name: str
-    ) -> None:
-        """Look at nothing yet.
-
-        Args:
-            store: of the file.
-            lend: gives a connection into the hands of one thread.
-            queue: with the namespace.
-            name: without it.
-        """
-        self._store = store
-        self._lend = lend
-        self._queue = queue
-        self._name = name
+    def __init__(self, engine: Engine, queue: str, *, prefix: str) -> None:
+        self._engine = engine
+        self._prefix = prefix
+        self._name = queue
+        self._queue = prefix + queue
 
     def each(self, selection: Selection, *, after: str | None) -> Generator[DeadLetter]:
-        """Yield those that are meant, from behind `after`; from the oldest if that is not there any more."""
+        """Yield the selected letters after the one with the id `after`, or from the oldest if that one is gone."""
         start = (-1, -1)
         if after is not None:
-            with self._lend() as connection, self._store.read():
+            with self._reading() as connection:
                 start = connection.execute(_PLACE, (after, self._queue)).fetchone() or start
         for places in self._places(selection, start):
             for place in places:
-                with self._lend() as connection, self._store.read():
+                with self._reading() as connection:
                     row = connection.execute(_LETTER, place).fetchone()
                 if row is not None:  # else it was replayed or dropped just now
                     yield rows.to_letter(rows.JobRow(*row), self._name)
@@ -112,31 +84,39 @@ class DeadLetters:
                     yield task, reason, error, queries.read_time(died)
 
     def replay(self, selection: Selection) -> int:
-        """Put those that are meant to the end of the line; returns how many."""
-        return self._change(_replay, selection)
+        """Put the selected letters at the end of the queue, and return their number."""
+        return self._change(lambda changing, places: changing.replay(self._queue, places), selection)
 
     def drop(self, selection: Selection) -> int:
-        """Delete those that are meant; returns how many."""
-        return self._change(_drop, selection)
+        """Delete the selected letters, and return their number."""
+        if count := self._change(Transaction.drop, selection):
+            with self._engine.session() as session:
+                session.erase_deleted()
+        return count
 
-    def _change(self, change: Callable[[sqlite3.Connection, list[_Place]], int], selection: Selection) -> int:
-        def write(connection: sqlite3.Connection, places: list[_Place], most: int) -> tuple[int, int]:
-            with self._store.write(connection, size=most * 512):
-                return change(connection, places[:most]), most
+    def _change(self, change: Callable[[Transaction, list[Place]], int], selection: Selection) -> int:
+        def write(session: Session, places: list[Place], most: int) -> tuple[int, int]:
+            with transaction(session, self._prefix, size=most * 512) as changing:
+                return change(changing, places[:most]), most
 
         count, most = 0, BATCH
         for places in self._places(selection, (-1, -1)):
             while places:
-                with self._lend() as connection:
-                    changed, most = deleting(connection, partial(write, connection, places), min(2 * most, BATCH))
+                with self._engine.session() as session:
+                    changed, most = session.deleting(partial(write, session, places), min(2 * most, BATCH))
                 count += changed
                 del places[:most]
         return count
 
-    def _places(self, selection: Selection, start: tuple[int, int]) -> Iterator[list[_Place]]:
-        """Yield where those lie that are meant, oldest first, in batches.
+    @contextmanager
+    def _reading(self) -> Iterator[Connection]:
+        with self._engine.session() as session, session.read():
+            yield session.connection
 
-        Those that die meanwhile, again perhaps, are behind the last row that there is now, and not among them.
+    def _places(self, selection: Selection, start: tuple[int, int]) -> Iterator[list[Place]]:
+        """Yield the places of the selected letters in batches, oldest first.
+
+        A replayed job that dies again meanwhile comes after the present last row, and is left out.
         """
         parameters = self._parameters(selection, start)
         ids = selection.ids
@@ -164,11 +144,11 @@ class DeadLetters:
 
     def _windows(self, query: str, parameters: dict[str, object]) -> Iterator[list[Any]]:
         """Yield the rows of a query in batches, and hold no connection in between."""
-        with self._lend() as connection, self._store.read():
+        with self._reading() as connection:
             (last,) = connection.execute(_LAST).fetchone()
         window = parameters | {"last": last, "limit": BATCH}
         while True:
-            with self._lend() as connection, self._store.read():
+            with self._reading() as connection:
                 found = connection.execute(query, window).fetchall()
             yield found
             if len(found) < BATCH:
@@ -177,29 +157,15 @@ class DeadLetters:
 
     def _named(self, parameters: dict[str, object], ids: list[str]) -> Iterator[list[Any]]:
         """Yield the rows of these ids in batches, oldest first."""
-        with self._lend() as connection, self._store.read():
+        with self._reading() as connection:
             ids = list(set(merges.resolve(connection, ids).values()))
         found = []
         for first in range(0, len(ids), BATCH):
             part = json.dumps(ids[first : first + BATCH])
-            with self._lend() as connection, self._store.read():
+            with self._reading() as connection:
                 found += connection.execute(_NAMED, parameters | {"ids": part}).fetchall()
         found.sort()
         yield from (found[first : first + BATCH] for first in range(0, len(found), BATCH))
-
-
-def _replay(connection: sqlite3.Connection, places: list[_Place]) -> int:
-    connection.executemany(_KEEP_RUN, places)
-    ids = [job_id for seq, job_id in places if connection.execute(_REPLAY, (seq, job_id)).rowcount]
-    pruning.forget_notes(connection, ids)
-    parking.park(connection, ids)
-    return len(ids)
-
-
-def _drop(connection: sqlite3.Connection, places: list[_Place]) -> int:
-    ids = [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
-    pruning.forget(connection, ids)
-    return len(ids)
 
 
 def _bounded(time: int | None, default: int) -> int:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Mapping
+
+from dibs.brokers.tables.connection import Connection
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow with each start.
 _BY_HAND = 2**63 - 1
@@ -16,7 +17,7 @@ _RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND worker = ? AND name = 
 _PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID}"  # noqa: S608
 
 
-def read(connection: sqlite3.Connection, prefix: str) -> tuple[dict[str, int], dict[str, int]]:
+def read(connection: Connection, prefix: str) -> tuple[dict[str, int], dict[str, int]]:
     """Return the declared numbers and those set by hand."""
     declared: dict[str, int] = {}
     by_hand: dict[str, int] = {}
@@ -25,19 +26,19 @@ def read(connection: sqlite3.Connection, prefix: str) -> tuple[dict[str, int], d
     return declared, by_hand
 
 
-def current(connection: sqlite3.Connection, prefix: str) -> dict[str, int]:
+def current(connection: Connection, prefix: str) -> dict[str, int]:
     """Return the numbers that count."""
     declared, by_hand = read(connection, prefix)
     return declared | by_hand
 
 
-def declare(connection: sqlite3.Connection, prefix: str, worker: int, limits: Mapping[str, int]) -> None:
+def declare(connection: Connection, prefix: str, worker: int, limits: Mapping[str, int]) -> None:
     """Store a worker's numbers, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
     connection.executemany(_SET, [(prefix, worker, *limit) for limit in limits.items()])
 
 
-def override(connection: sqlite3.Connection, prefix: str, name: str, running: int | None) -> None:
+def override(connection: Connection, prefix: str, name: str, running: int | None) -> None:
     """Set a number by hand; None resets it."""
     if running is None:
         connection.execute(_RESET, (prefix, _BY_HAND, name))

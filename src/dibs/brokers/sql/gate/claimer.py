@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
 from dibs.brokers.gate import Turns
-from dibs.brokers.sqlite import claims
-from dibs.brokers.sqlite.gate import choosing
+from dibs.brokers.sql.gate import choosing
+from dibs.brokers.sql.job_table import QueueHead
+from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import mark_undeclared
 from dibs.model.message import Delivery, now_ms
 
@@ -20,7 +21,7 @@ _YIELD_MS = 50
 class Claimer:
     """Used by one thread. The caller begins and ends the transactions."""
 
-    def __init__(self, connection: sqlite3.Connection, prefix: str) -> None:
+    def __init__(self, connection: Connection, prefix: str) -> None:
         self._connection = connection
         self._prefix = prefix
         self._turns = Turns()
@@ -37,9 +38,9 @@ class Claimer:
         """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
         self._rivals |= dict.fromkeys(queues, now_ms())
 
-    def look(self, glances: list[claims.QueueHead], now: int) -> list[int]:
+    def look(self, heads: list[QueueHead], now: int) -> list[int]:
         """Set `queues` by reading, and return the future times at which to look again."""
-        self.queues, self.has_more = [glance.queue for glance in glances if glance.has_parked], False
+        self.queues, self.has_more = [head.queue for head in heads if head.has_parked], False
         if not self.queues:
             return []
         self._rivals = {queue: since for queue, since in self._rivals.items() if since <= now < since + _YIELD_MS}
@@ -51,33 +52,34 @@ class Claimer:
             self.queues = []
         return [time for time in times if time > now] + [since + _YIELD_MS for since in self._rivals.values()]
 
-    def claim(self, limit: int, receipt: int, claim_plain: Callable[[int], list[Delivery]] | None) -> list[Delivery]:
+    def claim(
+        self, changing: Transaction, limit: int, receipt: int, claim_plain: Callable[[int], list[Delivery]] | None
+    ) -> list[Delivery]:
         """Take at most `limit` jobs. `claim_plain` is None if no plain job is ready."""
         if claim_plain is None:
-            return self._claim_parked(limit, receipt)
+            return self._claim_parked(changing, limit, receipt)
         if not self.queues:
             self._turns.is_gated_next = True
-            return self._without_strays(claim_plain(limit))
+            return self._without_strays(changing, claim_plain(limit))
         return self._turns.take(
             limit,
-            lambda room: self._claim_parked(room, receipt),
-            lambda room: self._without_strays(claim_plain(room)),
+            lambda room: self._claim_parked(changing, room, receipt),
+            lambda room: self._without_strays(changing, claim_plain(room)),
         )
 
-    def _without_strays(self, taken: list[Delivery]) -> list[Delivery]:
-        plain = claims.park_strays(self._connection, taken)
+    def _without_strays(self, changing: Transaction, taken: list[Delivery]) -> list[Delivery]:
+        plain = changing.park_strays(taken)
         self.has_more |= len(plain) < len(taken)
         return plain
 
-    def _claim_parked(self, limit: int, receipt: int) -> list[Delivery]:
+    def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
         now = now_ms()
         choice = choosing.choose(
             self._connection, self.queues, self._prefix, rivals=self._rivals, limit=limit, now=now
         )
         got = []
         for queue, seqs in choice.seqs.items():
-            name = queue.removeprefix(self._prefix)
-            got += claims.hold_parked(self._connection, seqs, queue=queue, name=name, receipt=receipt, now=now)
+            got += changing.claim_parked(seqs, queue, receipt, now)
         self.has_more |= choice.is_cut
         self._is_flowing = len(got) == limit
         return [replace(each, message=mark_undeclared(each.message, choice.declared)) for each in got]

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections.abc import Collection, Mapping
 
-from dibs.brokers.tables.schema import Database
+from dibs.brokers.tables.connection import Connection
 
 _STORE = "INSERT OR REPLACE INTO dibs_merges (call, job) VALUES (?, ?)"
 # Served by the primary key and the index of the ids.
@@ -20,22 +19,22 @@ _ORPHANS = f"SELECT job FROM dibs_merges GROUP BY job HAVING {_IS_ORPHAN}"  # no
 _REMOVE = f"DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?)) AND {_IS_ORPHAN}"  # noqa: S608
 
 
-def store(connection: Database, merged: Mapping[str, str]) -> None:
+def store(connection: Connection, merged: Mapping[str, str]) -> None:
     """Record the job of each merged call."""
     if merged:
         connection.executemany(_STORE, merged.items())
 
 
-def resolve(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, str]:
+def resolve(connection: Connection, ids: Collection[str]) -> dict[str, str]:
     """Return the id of the job for each id. That is the id itself, unless it belongs only to a merged call."""
     return {each: each for each in ids} | dict(connection.execute(_RESOLVE, (json.dumps(list(ids)),)))
 
 
-def find_orphans(connection: sqlite3.Connection) -> list[str]:
+def find_orphans(connection: Connection) -> list[str]:
     """Return the jobs that an older version removed without their calls."""
     return [job_id for (job_id,) in connection.execute(_ORPHANS)]
 
 
-def remove_orphans(connection: sqlite3.Connection, ids: Collection[str]) -> None:
+def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
     """Delete the calls of these jobs, unless a job has the id again."""
     connection.execute(_REMOVE, (json.dumps(list(ids)),))

@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 import logging
-import sqlite3
-from collections.abc import Iterable
 
 import msgspec
 
-from dibs.model.headers import SCHEDULE
-from dibs.model.message import Delivery, now_ms
-from dibs.outcome import Cancelled, Dead, Done, Outcome
-from dibs.schedules.changes import TickEnded, apply, summarize_error
+from dibs.brokers.tables.connection import Connection
 from dibs.schedules.records import Record
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -37,7 +32,7 @@ _DUE = (
 class ScheduleTable:
     """The schedules of one namespace, for the length of one transaction. See `dibs.schedules.changes.Table`."""
 
-    def __init__(self, connection: sqlite3.Connection, prefix: str) -> None:
+    def __init__(self, connection: Connection, prefix: str) -> None:
         self._connection = connection
         self._prefix = prefix
         self._read: dict[str, Record | None] = {}
@@ -62,20 +57,6 @@ class ScheduleTable:
             _LOG.error("A schedule is unreadable and does not tick. Store it again. schedule=%r", name)
             self._connection.execute(_DISABLE, (self._prefix, name))
         return [record for record in found.values() if record]
-
-    def record_outcomes(self, outcomes: Iterable[tuple[Delivery, Outcome]]) -> None:
-        """Add the outcomes of schedules' jobs to their histories, which last longer than the jobs' `keep`."""
-        for delivery, outcome in outcomes:
-            message = delivery.message
-            if not isinstance(name := message.headers.get(SCHEDULE), str):
-                continue
-            if isinstance(outcome, Dead):
-                error = summarize_error(outcome.reason, None if message.is_private else outcome.error)
-                apply(self, TickEnded(name, message.id, "dead", now_ms(), error))
-            elif isinstance(outcome, Done | Cancelled):
-                apply(
-                    self, TickEnded(name, message.id, "done" if isinstance(outcome, Done) else "cancelled", now_ms())
-                )
 
     def __setitem__(self, name: str, record: Record) -> None:
         if self._count is not None and self.get(name) is None:

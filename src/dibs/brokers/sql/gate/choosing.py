@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import heapq
 import json
-import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from dibs.brokers.sqlite.gate import numbers
-from dibs.brokers.sqlite.gate.parking import HEADER, HOLDERS, decode_keys, unindex
+from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate.parking import HEADER, HOLDERS, decode_keys, unindex
+from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IS_PARKED
 
 #: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms.
@@ -73,18 +73,18 @@ class Choice(NamedTuple):
     declared: Collection[str] = ()
 
 
-def next_times(connection: sqlite3.Connection, queue: str) -> list[int]:
+def next_times(connection: Connection, queue: str) -> list[int]:
     """Return when the next parked job becomes due, and when the next one expires, if there are such jobs."""
     return [time for row in connection.execute(_TIMES, (queue,)) for time in row if time is not None]
 
 
-def has_candidates(connection: sqlite3.Connection, queues: Collection[str], prefix: str) -> bool:
+def has_candidates(connection: Connection, queues: Collection[str], prefix: str) -> bool:
     """Tell without a write transaction whether any line of due jobs is open."""
     return next(_Lines(connection, queues, (), prefix).walk(1), None) is not None
 
 
 def choose(
-    connection: sqlite3.Connection,
+    connection: Connection,
     queues: Collection[str],
     prefix: str,
     *,
@@ -119,7 +119,7 @@ def choose(
 
 
 def _advance_time(
-    connection: sqlite3.Connection, queues: Collection[str], limit: int, now: int
+    connection: Connection, queues: Collection[str], limit: int, now: int
 ) -> dict[str, list[int]] | None:
     """Put the jobs that have become due in line, or take the expired jobs of the first queue that has any."""
     for queue in queues:
@@ -136,9 +136,7 @@ def _advance_time(
 class _Lines:
     """The lines of some queues and the keys in use. It only reads."""
 
-    def __init__(
-        self, connection: sqlite3.Connection, queues: Collection[str], rivals: Collection[str], prefix: str
-    ) -> None:
+    def __init__(self, connection: Connection, queues: Collection[str], rivals: Collection[str], prefix: str) -> None:
         self._connection = connection
         self._heads = [head for queue in queues for head in connection.execute(_HEADS, (queue,))]
         self._heads += [head for queue in rivals for head in connection.execute(_HEADS, (queue,)) if head[-1]]

@@ -5,7 +5,6 @@ This is the only module that lists a message's columns. Statements take their li
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Iterable, Sequence
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
@@ -14,19 +13,22 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.brokers.tables import tags
 from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
-from dibs.brokers.tables.schema import SCHEMA_VERSION, Database, insert_into, select_list
+from dibs.brokers.tables.schema import select_list
+from dibs.errors import MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.limits import HEADER_DEPTH
-from dibs.model.message import Message, now_ms
-from dibs.model.selection import visible_tags
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import DeadLetter
 
-#: States as they are stored. In SQL they stand as numbers: SQLite uses a partial index only where the query
+#: The stored states. Statements contain them as numbers, because SQLite uses a partial index only if the query
 #: repeats its condition literally.
-READY, DELAYED = 0, 1
+READY, DELAYED, RUNNING, DEAD = 0, 1, 2, 3
+#: While a job is being moved, the lowest bits of its receipt hold its earlier state.
+STATE_BITS = 2
+#: The largest body. SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error.
+MAX_BODY_BYTES = 512 * 1024 * 1024
 
 
 class MessageRow(msgspec.Struct, gc=False):
@@ -63,6 +65,20 @@ class JobRow(MessageRow):
     death_error: str | None = None
 
 
+class ClaimedRow(MessageRow):
+    """The columns of a delivery."""
+
+    seq: int
+    returns: int
+
+
+class MovingRow(JobRow):
+    """The columns of a job that is being moved."""
+
+    seq: int = 0
+    receipt: int = 0
+
+
 class _Shared(msgspec.Struct, gc=False):
     """The columns that the plain jobs of one task have in common."""
 
@@ -73,24 +89,15 @@ class _Shared(msgspec.Struct, gc=False):
     content_type: str | None
 
 
-#: Rows that one statement inserts. More gain nothing, and it has to be read once per connection.
-_AT_ONCE = 64
+SHARED = _Shared.__struct_fields__
 _FIELDS = Message.__struct_fields__
 #: The fields and columns in which such jobs differ.
-_OWN = ("id", "enqueued", "body")
-_BODY = slice(_OWN.index("body"), None, len(_OWN))
-_own_values = itemgetter(*map(_FIELDS.index, _OWN))
-#: What it mostly shares with its neighbours.
-_shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in _OWN))
-_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in {*_OWN, "headers"}))
-
-#: The columns that are the same for every plain job.
-_CONSTANTS = {"state": READY, "attempt": 1, "crashes": 0, "suspect": 0, "private": 0}
-_INSERT_PLAIN = f"INSERT INTO dibs_jobs ({', '.join([*_CONSTANTS, *_Shared.__struct_fields__, *_OWN])})"
-# SQLite chooses `seq`: one more than the largest.
-_INSERT = insert_into("dibs_jobs", JobRow.__struct_fields__)
-# An existing body belongs to the same job, which is being retried.
-_INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
+OWN = ("id", "enqueued", "body")
+_BODY = slice(OWN.index("body"), None, len(OWN))
+_own_values = itemgetter(*map(_FIELDS.index, OWN))
+#: The fields that a job usually shares with its neighbours.
+_shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in OWN))
+_common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in {*OWN, "headers"}))
 
 #: White space beside JSON that pushes a private job's headers, errors and body onto overflow pages. SQLite erases
 #: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
@@ -98,10 +105,47 @@ _PADDING = " " * 4096
 _OBJECT = msgspec.json.Decoder(dict[str, Any])
 _PACKER = msgspec.msgpack.Encoder()
 
-#: New jobs that differ in id, time and body alone: what they share, and these three of each, one behind the other.
-#: The body is a bytearray: for anything but that, text and numbers sqlite3 looks for an adapter, which takes longer
-#: than to copy it.
+#: Plain jobs that differ only in id, time and body: the shared values, and a flat list of these three for each job.
+#: The body is a bytearray. For other types than that, text and numbers, sqlite3 searches for an adapter, which takes
+#: longer than the copy.
 Alike = tuple[tuple[Any, ...], list[Any]]
+
+
+class NewJobs:
+    """The messages of one send, as parameters for their insertion. Building them needs no lock.
+
+    Raises:
+        MessageTooLarge: a body is over `MAX_BODY_BYTES`.
+    """
+
+    __slots__ = ("merged", "messages", "plain", "queues", "rows", "size")
+
+    def __init__(self, messages: Sequence[Message], prefix: str) -> None:
+        self.messages = messages
+        #: An estimate of the bytes to write.
+        self.size = sum([256 + len(message.body) for message in messages])
+        #: Set by the insertion. See `Merged`.
+        self.merged: dict[str, str] = {}
+        #: All messages are in `plain` if they use no optional feature, and otherwise all are in `rows`.
+        self.plain = _to_plain(messages, prefix)
+        self.rows: Sequence[JobRow] = ()
+        if self.plain:
+            #: With the namespace.
+            self.queues: set[str] = {queue for (queue, *_), _ in self.plain}
+            return
+        for message in messages:
+            if len(message.body) > MAX_BODY_BYTES:
+                raise MessageTooLarge(
+                    f"Message {message.id} has {len(message.body)} bytes; at most {MAX_BODY_BYTES} are accepted. "
+                    "Nothing was stored. Store large data elsewhere and pass a reference."
+                )
+        self.rows = [to_row(message, prefix) for message in messages]
+        self.queues = {row.queue for row in self.rows}
+
+    @property
+    def ids(self) -> list[str]:
+        """The jobs' ids, in order."""
+        return [message.id for message in self.messages]
 
 
 def columns(row: type[MessageRow], **expressions: str) -> str:
@@ -109,67 +153,13 @@ def columns(row: type[MessageRow], **expressions: str) -> str:
     return select_list(row.__struct_fields__, body=BODY, **expressions)
 
 
-def insert(connection: Database, jobs: Iterable[JobRow]) -> None:
-    """Insert rows at the end of their queues, in this order."""
-    connection.executemany(_INSERT, map(astuple, jobs))
-
-
-def store_bodies(connection: Database, messages: Iterable[Message]) -> None:
-    """Store the bodies that are too large for a row."""
-    # The length comes first, which saves a call for each small job.
-    if large := [(each.id, each.body) for each in messages if len(each.body) > BODY_BYTES and is_apart(each)]:
-        connection.executemany(_INSERT_BODY, large)
-
-
-def store_tags(connection: Database, messages: Iterable[Message]) -> None:
-    """Add the tags of these messages to the search index."""
-    tags.store(connection, {each.id: own for each in messages if each.headers and (own := visible_tags(each))})
-
-
-def insert_new(connection: Database, new: Iterable[Alike]) -> None:
-    """Insert what `to_new` returned, in this order.
-
-    Most jobs are handed over along with others of their task. What they share is bound once for many, and SQLite is
-    called once for them: half the time of one by one, and the interpreter is not let go of in between.
-    """
-    for shared, alike in groupby(new, itemgetter(0)):
-        own = list(chain.from_iterable(each for _, each in alike))
-        done = 0
-        while left := (len(own) - done) // len(_OWN):
-            count = min(_AT_ONCE, 1 << left.bit_length() - 1)
-            end = done + count * len(_OWN)
-            connection.execute(_insertion(count), (*shared, *own[done:end]))
-            done = end
-
-
-@functools.cache
-def _insertion(count: int) -> str:
-    """Return the statement for so many rows that share all but id, time and body. Counts are powers of two."""
-    return f"{_INSERT_PLAIN} VALUES " + ", ".join(f"({_plain_values(index)})" for index in range(count))
-
-
-def _plain_values(index: int) -> str:
-    """Return the values of one plain job. The shared parameters come first, then those of each job."""
-    shared = range(1, 1 + len(_Shared.__struct_fields__))
-    first = shared.stop + index * len(_OWN)
-    parameters = [f"?{number}" for number in (*shared, *range(first, first + len(_OWN)))]
-    return ", ".join([*map(str, _CONSTANTS.values()), *parameters])
-
-
-#: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
-INSERT_ONE = f"{_INSERT_PLAIN} SELECT {_plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"  # noqa: S608
-
-
-def to_new(messages: Sequence[Message], prefix: str) -> list[Alike] | None:
-    """Return them for `insert_new`, in this order; None: there is more to one of them.
-
-    `prefix` is the namespace, as it stands before each queue's name.
-    """
-    if len(messages) == 1:  # all that saves time with many takes longer than this
+def _to_plain(messages: Sequence[Message], prefix: str) -> list[Alike]:
+    """Return the messages in groups, in their order. The list is empty if any of them is not plain."""
+    if len(messages) == 1:  # grouping saves time only with many
         message = messages[0]
         own: list[Any] = [message.id, message.enqueued, bytearray(message.body)]
         shared = _to_shared(message, prefix)
-        return None if shared is None or len(message.body) > BODY_BYTES else [(shared, own)]
+        return [] if shared is None or len(message.body) > BODY_BYTES else [(shared, own)]
     new: list[Alike] = []
     place = 0
     for _, alike in groupby(map(astuple, messages), _shared_values):
@@ -177,7 +167,7 @@ def to_new(messages: Sequence[Message], prefix: str) -> list[Alike] | None:
         bodies = own[_BODY]
         shared = _to_shared(messages[place], prefix)
         if shared is None or max(map(len, bodies)) > BODY_BYTES:
-            return None
+            return []
         own[_BODY] = map(bytearray, bodies)
         new.append((shared, own))
         place += len(bodies)
@@ -231,6 +221,19 @@ def to_row(message: Message, prefix: str) -> JobRow:
         queue=prefix + message.queue,
         state=DELAYED if message.due is not None and message.due > now_ms() else READY,
     )
+
+
+def to_dead_row(message: Message, letter: DeadLetter, prefix: str) -> JobRow:
+    """Return the row of a dead letter from another broker."""
+    row = to_row(message, prefix)
+    row.state, row.reason, row.death_error, row.worker = DEAD, letter.reason, letter.error, letter.worker
+    row.ended = now_ms() if letter.died is None else letter.died  # dead letters are indexed by this time
+    return row
+
+
+def was_dead(receipt: int) -> bool:
+    """Tell from its receipt whether a job that is being moved is a dead letter."""
+    return receipt % (1 << STATE_BITS) == DEAD
 
 
 def is_apart(message: Message) -> bool:
@@ -288,6 +291,17 @@ def to_messages(taken: Sequence[MessageRow], queue: str) -> list[Message]:
     return messages
 
 
+def to_deliveries(claimed: Iterable[ClaimedRow], queue: str, receipt: int) -> list[Delivery]:
+    """Return the deliveries of a claim, in order. `queue` is the name without the namespace."""
+    # RETURNING promises no order, so sort by priority and then by `seq`.
+    taken = sorted(claimed, key=attrgetter("seq"))
+    taken.sort(key=attrgetter("priority"), reverse=True)
+    return [
+        Delivery(message=message, receipt=(row.seq, receipt), returns=row.returns)
+        for message, row in zip(to_messages(taken, queue), taken, strict=True)
+    ]
+
+
 def to_letter(row: JobRow, queue: str) -> DeadLetter:
     """Return the dead letter in a row."""
     return DeadLetter(
@@ -300,10 +314,10 @@ def to_letter(row: JobRow, queue: str) -> DeadLetter:
 
 
 def _read_object(text: str) -> dict[str, Any]:
-    """Return what JSON says; the text itself, under a name that tells so, where it is no object to go on with."""
+    """Decode a JSON object. If it is not usable, return the text under the key `dibs-unreadable`."""
     try:
         value = _OBJECT.decode(text)
-        _PACKER.encode(value)  # as an executor gets it, which has no whole numbers of over 64 bits
+        _PACKER.encode(value)  # the format for executors, which has no integers over 64 bits
     except (msgspec.DecodeError, RecursionError, OverflowError):
         return {"dibs-unreadable": text}
     may_be_deep = len(text) > 2 * HEADER_DEPTH and text.count("{") + text.count("[") > HEADER_DEPTH
@@ -311,7 +325,7 @@ def _read_object(text: str) -> dict[str, Any]:
 
 
 def _is_deep(value: Any) -> bool:
-    """Tell whether values lie in values more often than all that pass them on can follow."""
+    """Tell whether a value is nested more deeply than the encoders allow."""
     level = [value]
     for _ in range(HEADER_DEPTH + 2):  # the table of headers and the leaves are levels too
         level = [

@@ -1,18 +1,17 @@
-"""Parks gated jobs and merges calls. The caller holds the write transaction."""
+"""Parks gated jobs and merges calls. Only the transitions call the functions that write."""
 
 from __future__ import annotations
 
 import functools
 import json
-import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
 
+from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED
-from dibs.brokers.tables.schema import Database
 from dibs.model.keys import KEYS, Keys, read_keys
 from dibs.model.merging import Merges
 from dibs.model.message import Message, now_ms
@@ -79,7 +78,7 @@ def decode_keys(header: bytes | None) -> Keys | None:
         return None
 
 
-def admit(connection: Database, calls: Sequence[Message]) -> Merges:
+def admit(connection: Connection, calls: Sequence[Message]) -> Merges:
     """Park or merge the gated jobs among new calls, whose rows were just inserted.
 
     A merged call's row is deleted. The result maps its id to that of the job that does the work.
@@ -108,7 +107,7 @@ def _decode_headers(data: bytes) -> dict[str, Any]:
         return {}
 
 
-def _bring_forward(connection: Database, call: Message, keys: Keys) -> tuple[str, bytes] | None:
+def _bring_forward(connection: Connection, call: Message, keys: Keys) -> tuple[str, bytes] | None:
     """Merge a call into the waiting job of its key, and return that job's id and headers."""
     now = now_ms()
     rows = connection.execute(_WAITING, (keys.unique, now, call.id, keys.follows)).fetchall()
@@ -123,8 +122,8 @@ def _bring_forward(connection: Database, call: Message, keys: Keys) -> tuple[str
     return None
 
 
-def park(connection: Database, ids: Sequence[str]) -> None:
-    """Park the gated jobs among these. This must follow each statement that makes a job ready or delayed."""
+def park(connection: Connection, ids: Sequence[str]) -> None:
+    """Park the gated jobs among these."""
     rows = connection.execute(_FIND, (json.dumps(ids),)).fetchall() if ids else []
     gated = sorted((seq, queue, keys) for seq, queue, header in rows if (keys := decode_keys(header)))
     if not gated:
@@ -151,16 +150,16 @@ def gated_ids(messages: Iterable[Message]) -> list[str]:
     return [message.id for message in messages if KEYS in message.headers and read_keys(message.headers)]
 
 
-def unindex(connection: Database, seqs: Sequence[int]) -> None:
+def unindex(connection: Connection, seqs: Sequence[int]) -> None:
     """Remove jobs that are no longer parked from `dibs_waiting`."""
     connection.execute(_UNINDEX, (json.dumps(seqs),))
 
 
-def find_unindexed(connection: sqlite3.Connection, queues_json: str) -> list[str]:
+def find_unindexed(connection: Connection, queues_json: str) -> list[str]:
     """Return the parked jobs that the `dibs move` of an older version has brought to these queues."""
     return [job_id for (job_id,) in connection.execute(_UNINDEXED, (queues_json,))]
 
 
-def blocked_queues(connection: sqlite3.Connection) -> list[str]:
+def blocked_queues(connection: Connection) -> list[str]:
     """Return the queues whose workers must be woken when a key gets room."""
     return [name for (name,) in connection.execute(_BLOCKED_QUEUES)]

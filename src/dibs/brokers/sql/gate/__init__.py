@@ -1,4 +1,4 @@
-"""Unique and limited jobs on SQLite. `dibs.brokers.gate` states the rules.
+"""Unique and limited jobs in the SQL broker. `dibs.brokers.gate` states the rules.
 
 A waiting gated job is parked: it is stored as delayed, with `PARKED` added to its time, so that no plain claim and no
 older worker takes it. The keys in use are read from the running jobs, so the end of a job needs no statement.

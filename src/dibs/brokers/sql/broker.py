@@ -1,0 +1,235 @@
+"""The SQL broker: the queues of one database. `dibs.brokers.contract.Broker` states the contract."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Sequence
+from functools import partial
+from itertools import islice
+
+from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
+from dibs.brokers.sql import counts
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.dead import BATCH, DeadLetters
+from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.gate.report import SqlGate
+from dibs.brokers.sql.ledger import SqlLedger
+from dibs.brokers.sql.moving import SqlSink, SqlSource
+from dibs.brokers.sql.ownership import CLAIM, Ownership
+from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.schedules import SqlSchedules
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.tables import queries
+from dibs.errors import UnknownQueue
+from dibs.model.facts import Facts
+from dibs.model.message import Message
+from dibs.model.selection import EVERY, Selection
+from dibs.outcome import Cause, DeadLetter
+from dibs.text.commands import command
+from dibs.text.spelling import nearest
+
+# Served by the primary key.
+_EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
+_PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
+_RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
+
+
+class SqlBroker:
+    """Thread-safe. It opens nothing before its first use. Job ids are unique per database.
+
+    Args:
+        engine: the database. The broker closes it.
+        namespace: put before every queue's name, with a dot.
+        own_queues: see `Ownership`.
+    """
+
+    def __init__(self, engine: Engine, *, namespace: str = "", own_queues: Collection[str] | None = None) -> None:
+        self._engine = engine
+        self._prefix = f"{namespace}." if namespace else ""
+        self._ownership = Ownership(self._prefix, own_queues)
+        self._ledger = SqlLedger(engine, self._ownership)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """See `Broker.capabilities`."""
+        return self._engine.capabilities
+
+    @property
+    def location(self) -> str:
+        """See `Broker.location`."""
+        return self._engine.location
+
+    def declare(self, queues: Sequence[Queue]) -> None:
+        """Create the missing queues."""
+        names = [queue.name for queue in queues]
+        self._ownership.add(names)
+        stored = {self._prefix + name for name in names}
+        if self._engine.is_interrupted():
+            jobs = NewJobs((), self._prefix)
+            jobs.queues = stored
+            self._engine.send(jobs)
+            return
+        with self._engine.session(checks_deadlock=True) as session:
+            with session.read():
+                missing = stored.difference(name for name, _ in session.connection.execute(counts.NAMES))
+                claims = self._ownership.missing_claims(session.connection, names)
+            if missing or claims:
+                session.refuse_deadlock(is_thorough=True)
+                with transaction(session) as changing:
+                    changing.add_queues(missing)
+                    session.connection.executemany(CLAIM, claims)
+
+    def send(self, messages: Sequence[Message]) -> Merged:
+        """Store all messages or none. See `Broker.send`."""
+        if not messages:
+            return None
+        jobs = NewJobs(messages, self._prefix)
+        self._engine.send(jobs)
+        return jobs.merged or None
+
+    def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
+        """See `Broker.send_in`."""
+        jobs = NewJobs(messages, self._prefix)
+        self._engine.send_in(connection, jobs)
+        return jobs.merged or None
+
+    def consume(self, queues: Sequence[str], *, limit: int) -> SqlConsumer:
+        """See `Broker.consume`."""
+        del limit  # a job is claimed only when it is asked for
+        stored = [self._prefix + name for name in dict.fromkeys(queues)]
+        return SqlConsumer(self._engine.join(stored), stored, prefix=self._prefix)
+
+    def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
+        """Return the app's queues and the existing ones among `names`, by name."""
+        with self._engine.session() as session, session.read():
+            session.check()  # a program that only reads would otherwise keep using a removed database
+            hidden = self._ownership.foreign_queues(session.connection, names)
+            found = counts.queues(session, prefix=self._prefix)
+        return [info for info in found if self._prefix + info.name not in hidden]
+
+    def dead(
+        self, queue: str, selection: Selection = EVERY, *, limit: int, after: str | None = None
+    ) -> list[DeadLetter]:
+        """Return one page of dead letters."""
+        return list(islice(self.each_dead(queue, selection, after=after), limit))
+
+    def each_dead(
+        self, queue: str, selection: Selection = EVERY, *, after: str | None = None
+    ) -> Generator[DeadLetter]:
+        """Yield dead letters of `queue`, oldest first."""
+        yield from self._dead_letters(queue).each(selection, after=after)
+
+    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
+        """See `Broker.dead_causes`."""
+        yield from self._dead_letters(queue).causes(selection)
+
+    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+        """Put dead letters back into `queue`, with the same id and attempt 1."""
+        return self._dead_letters(queue).replay(selection)
+
+    def drop(self, queue: str, selection: Selection) -> int:
+        """Delete dead letters."""
+        return self._dead_letters(queue).drop(selection)
+
+    def purge(self, queue: str, *, state: PurgeState) -> int:
+        """Delete all messages of `queue` in that state, in batches."""
+        with self._engine.session() as session:
+            stored = self._check(session, queue)
+
+            def delete(most: int) -> tuple[int, int]:
+                with transaction(session, self._prefix, size=most * 512) as changing:
+                    return changing.purge(stored, state, most), most
+
+            count, deleted, most = 0, BATCH, BATCH
+            while deleted == most:
+                deleted, most = session.deleting(delete, min(2 * most, BATCH))
+                count += deleted
+            if count:
+                session.erase_deleted()
+        return count
+
+    def pause(self, queue: str) -> None:
+        """See `Broker.pause`."""
+        with self._engine.session() as session, session.write():
+            session.connection.execute(_PAUSE, (self._prefix + queue,))
+
+    def resume(self, queue: str) -> None:
+        """See `Broker.resume`."""
+        with self._engine.session() as session, transaction(session) as changing:
+            session.connection.execute(_RESUME, (self._prefix + queue,))
+            changing.wake([self._prefix + queue])
+
+    def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
+        """Cancel waiting jobs at once, and ask the workers to cancel running ones. See `Broker.cancel`."""
+        answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
+        left = list(answers)
+
+        def request(session: Session, most: int) -> tuple[Changes, int]:
+            with transaction(session, self._prefix, size=most * 512) as changing:
+                jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
+                answered = changing.cancel(jobs)
+            answers.update(answered)
+            return changing.changes, most
+
+        most = BATCH
+        while left:
+            with self._engine.session() as session:
+                changes, most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
+                if any(event.is_private for event in changes.ended):
+                    session.erase_deleted()
+            del left[:most]
+        return answers
+
+    @property
+    def ledger(self) -> SqlLedger:
+        """The record of jobs, which is in the same tables."""
+        return self._ledger
+
+    @property
+    def gate(self) -> SqlGate:
+        """The unique and limited jobs."""
+        return SqlGate(self._engine, self._ownership)
+
+    @property
+    def schedules(self) -> SqlSchedules:
+        """The stored schedules."""
+        return SqlSchedules(self._engine, prefix=self._prefix)
+
+    def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Facts:
+        """See `Broker.examine`."""
+        del queues  # a database can list its queues
+        return self._engine.examine(is_deep=is_deep)
+
+    def check_storage(self) -> None:
+        """See `Broker.check_storage`."""
+        self._engine.check_storage()
+
+    def source(self) -> SqlSource:
+        """Return this broker as the source of a move."""
+        return SqlSource(self._engine, self.queues, prefix=self._prefix)
+
+    def sink(self) -> SqlSink:
+        """Return this broker as the target of a move."""
+        return SqlSink(self._engine, prefix=self._prefix)
+
+    def close(self) -> None:
+        """Close the consumers and the connections. The next call connects again. Safe to call twice."""
+        self._engine.close()
+
+    def _dead_letters(self, queue: str) -> DeadLetters:
+        with self._engine.session() as session:
+            self._check(session, queue)
+        return DeadLetters(self._engine, queue, prefix=self._prefix)
+
+    def _check(self, session: Session, queue: str) -> str:
+        """Return the queue's stored name, or raise `UnknownQueue`."""
+        stored, connection = self._prefix + queue, session.connection
+        with session.read():
+            if connection.execute(_EXISTS, (stored,)).fetchone() is None:
+                hidden = self._ownership.foreign_queues(connection)
+                names = queries.queues(connection, prefix=self._prefix, hidden=hidden)
+                close = " or ".join(map(repr, nearest(queue, names)))
+                advice = f"Did you mean {close}?" if close else f"List the queues with: {command('queues')}"
+                raise UnknownQueue(f"There is no queue {queue!r} in {self.location}. {advice}")
+        return stored

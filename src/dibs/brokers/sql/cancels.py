@@ -1,0 +1,74 @@
+"""The table `dibs_cancels`, which holds a cancel request while its job runs. Begins no transaction.
+
+A transition that requeues such a job cancels it in the same transaction, so the job never starts again.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+from dibs.brokers.contract import CancelAnswer
+from dibs.brokers.sql.rows import DEAD, RUNNING
+from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.workers import receipts_of
+from dibs.brokers.tables.connection import Connection
+from dibs.model.message import now_ms
+
+# Served by the index of the ids.
+_FIND = """
+SELECT id, state, ifnull(receipt, 0) FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
+"""
+_REQUEST = "INSERT OR IGNORE INTO dibs_cancels (job, asked) VALUES (?, ?)"
+_REQUESTED = "SELECT job FROM dibs_cancels"
+# Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
+_UNINDEX = """
+DELETE FROM dibs_waiting WHERE place IN (SELECT seq FROM dibs_jobs WHERE id IN (SELECT job FROM dibs_cancels))
+"""
+_END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
+_HELD = """
+SELECT seq, receipt FROM dibs_jobs
+WHERE id IN (SELECT job FROM dibs_cancels) AND +state = 2 AND +receipt BETWEEN ? AND ?
+"""
+
+
+def request(
+    connection: Connection, jobs: Mapping[str, str], *, prefix: str
+) -> tuple[dict[str, CancelAnswer], list[int]]:
+    """Store requests for the jobs that have not ended. Return the answers, and the receipts of the running jobs.
+
+    `jobs` maps each id that the caller gave to the id of its job, which differs for a merged call.
+    """
+    now = now_ms()
+    answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
+    receipts: list[int] = []
+    for job_id, state, receipt in connection.execute(_FIND, (json.dumps(list(answers)), prefix)).fetchall():
+        if state >= DEAD:
+            answers[job_id] = "over"
+            continue
+        answers[job_id] = "requested" if state == RUNNING else "cancelled"
+        connection.execute(_REQUEST, (job_id, now))
+        if state == RUNNING:
+            receipts.append(receipt)
+    return {given: answers[job_id] for given, job_id in jobs.items()}, receipts
+
+
+def requested(connection: Connection) -> set[str]:
+    """Return the ids of the jobs that have a request."""
+    return {job_id for (job_id,) in connection.execute(_REQUESTED)}
+
+
+def held_by(connection: Connection, worker: int) -> list[Receipt]:
+    """Return the receipts of a worker's jobs that have a request."""
+    return connection.execute(_HELD, receipts_of(worker)).fetchall()
+
+
+def unindex(connection: Connection) -> None:
+    """Remove the jobs that have a request from the gate's index."""
+    connection.execute(_UNINDEX)
+
+
+def delete_resolved(connection: Connection) -> None:
+    """Delete each request whose job is not running."""
+    connection.execute(_END)

@@ -1,0 +1,47 @@
+"""What a transaction has done to jobs, as values."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Mapping
+from typing import Any, Literal
+
+import msgspec
+
+from dibs.model.message import Message
+
+#: As the most workers to wake or jobs to change: no limit.
+ALL = sys.maxsize
+
+#: "purged": the job was deleted while it waited. "moved": it goes on in another broker.
+EndStatus = Literal["done", "dead", "cancelled", "purged", "moved"]
+
+
+class JobEnded(msgspec.Struct, frozen=True, gc=False):
+    """The end event. Each job gives exactly one, whatever its `keep`, and one more after each replay.
+
+    Dropping, pruning or moving a job that has already ended gives none.
+    """
+
+    id: str
+    #: With the namespace.
+    queue: str
+    status: EndStatus
+    #: The job's headers, even if it is private.
+    headers: Mapping[str, Any]
+    is_private: bool
+    #: Only for a dead job. The error of a private job is left out.
+    reason: str | None = None
+    error: str | None = None
+
+
+class Changes(msgspec.Struct):
+    """Collected during a transaction. After the commit, the engine wakes the processes that they concern."""
+
+    #: The new jobs, including ticks and the jobs of `on_dead`. Retries and merged calls are not new jobs.
+    inserted: list[Message] = []
+    ended: list[JobEnded] = []
+    #: Queues that have work, with the namespace, and the most workers to wake for them.
+    wakeups: list[tuple[Collection[str], int]] = []
+    #: The ids of the workers that must cancel a running job.
+    cancelling: set[int] = set()

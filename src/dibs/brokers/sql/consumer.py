@@ -1,0 +1,270 @@
+"""A worker's side of the SQL broker: decides when and what to claim, and settles outcomes."""
+
+from __future__ import annotations
+
+import functools
+import json
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+from dibs.brokers.sql import cancels
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.pruner import Pruner
+from dibs.brokers.sql.scheduler import SqlScheduler
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.sql.workers import CLAIM_BITS, own_name
+from dibs.errors import BrokerBusy, DibsError, ReceiptLost
+from dibs.ledger.job_info import Note
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model import message
+from dibs.model.message import Delivery, now_ms
+from dibs.outcome import ERROR_BYTES, Dead, Done, RetryIn
+from dibs.schedules.members import Member
+
+#: Seconds between two checks for jobs whose producer woke no worker: it crashed first, or it is not dibs.
+_POLL = 1.0
+#: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
+#: would block every writer for more than a second.
+_PROMOTED_AT_ONCE = 1000
+#: The outcomes that store an error.
+_FAILED = (RetryIn, Dead)
+
+
+class SqlConsumer:
+    """Used by one thread of one process. See `dibs.brokers.contract.Consumer`.
+
+    Args:
+        session: the worker's own. The consumer closes it.
+        queues: the names, with the namespace.
+        prefix: the namespace with its dot, or "".
+    """
+
+    def __init__(self, session: WorkerSession, queues: Sequence[str], *, prefix: str) -> None:
+        self._pid = os.getpid()
+        self._name = own_name()
+        self._session = session
+        self._connection = session.connection
+        self._prefix = prefix
+        self._queues = list(queues)
+        self._queues_json = json.dumps(self._queues)
+        self._claimer = Claimer(self._connection, prefix)
+        self._pruner = Pruner(session)
+        self._claims = self._shares = 0
+        self._has_room = True
+        #: Jobs may be ready without a wake-up, so the owner must receive again before it waits.
+        self._is_unsure = False
+        #: The worker was idle during its last claim, so a producer has woken it for any newer job.
+        self._was_idle = False
+        self._due: int | None = None
+        self._held: dict[Receipt, Delivery] = {}
+        #: The held deliveries that have a cancel request.
+        self._cancelled: dict[Receipt, Delivery] = {}
+        self._undeclared: dict[str, int] = {}
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """See `Consumer.declare_limits`."""
+        self._undeclared = dict(limits)
+        with suppress(BrokerBusy):  # the next claim tries again
+            self._declare()
+
+    def schedule(self, member: Member) -> SqlScheduler:
+        """See `Consumer.schedule`."""
+        return SqlScheduler(self._session, member, prefix=self._prefix)
+
+    def fileno(self) -> int:
+        """See `Consumer.fileno`."""
+        return self._session.fileno()
+
+    def timeout(self) -> float:
+        """See `Consumer.timeout`."""
+        if self._is_unsure:
+            return 0.0
+        wait = self._session.timeout()
+        if self._has_room:
+            wait = min(wait, _POLL, self._pruner.timeout())
+            if self._due is not None:
+                wait = min(wait, max(0.0, (self._due * 1_000_000 - message.clock.time_ns()) / 1e9))
+        return wait
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """See `Consumer.receive`."""
+        self._check_owner()
+        session = self._session
+        if limit > 0 and self._was_idle and len(self._queues) == 1 and (got := self._claim_at_once(limit)):
+            return got  # these jobs start before any upkeep, for which `fileno` stays readable
+        if session.tend():
+            self._look_for_cancels()
+        session.repair(self._held)
+        self._pruner.prune(is_idle=self._has_room)
+        if self._is_unsure and limit > 0:
+            session.set_idle(is_idle=True)
+        is_idle = session.is_idle()  # then it is woken for every job that this claim misses
+        got = self._claim(limit) if limit > 0 else []
+        if not got and limit > 0 and not is_idle:
+            session.set_idle(is_idle=True)
+            # Claim again: a job that was stored since the first claim has woken no worker.
+            is_idle, got = True, self._claim(limit)
+        self._has_room = len(got) < limit
+        # The claimed jobs start before the consumer looks for more.
+        self._is_unsure = self._has_room and (not is_idle or self._claimer.has_more)
+        self._was_idle = self._has_room and is_idle
+        if not self._has_room:
+            session.set_idle(is_idle=False)
+        if not got:
+            self._is_unsure |= session.free_space(is_idle=not self._held) and self._has_room
+        return got
+
+    def settle(self, outcomes: Settled) -> None:
+        """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
+        self._check_owner()
+        if lost := self._session.settle(self._settle, outcomes):
+            raise ReceiptLost(lost)
+
+    def lost(self) -> Sequence[Delivery]:
+        """Return nothing: a live worker keeps its jobs."""
+        return ()
+
+    def cancelled(self) -> Sequence[Delivery]:
+        """See `Consumer.cancelled`."""
+        return list(self._cancelled.values())
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        """See `Consumer.note`."""
+        self._check_owner()
+        if mine := [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]:
+            with transaction(self._session, self._prefix, size=len(mine) * 512) as changing:
+                changing.note(mine, self._name)
+
+    def show(self, snapshot: WorkerInfo) -> None:
+        """See `Consumer.show`."""
+        self._check_owner()
+        self._session.publish_status(snapshot)
+
+    def keep_open(self) -> Sequence[int]:
+        """See `Consumer.keep_open`."""
+        return self._session.keep_open()
+
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
+        """See `Consumer.close`."""
+        del timeout  # every settled outcome is already recorded
+        if self._session.is_open:
+            self._check_owner()
+            self._session.close()
+
+    def _declare(self) -> None:
+        with transaction(self._session, self._prefix) as changing:
+            numbers.declare(self._connection, self._prefix, self._session.id, self._undeclared)
+            changing.wake_blocked()
+        self._undeclared = {}
+
+    def _look_for_cancels(self) -> None:
+        with self._session.read():
+            found = cancels.held_by(self._connection, self._session.id)
+        self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
+
+    def _claim_at_once(self, limit: int) -> list[Delivery] | None:
+        """Try the engine's shortcut to the jobs for which a producer has woken this worker."""
+        queue = self._queues[0]
+        name = queue.removeprefix(self._prefix)
+        got = self._session.claim_at_once(queue, name=name, receipt=self._new_receipt(), limit=limit)
+        if got is not None:
+            self._held |= {each.receipt: each for each in got}
+            self._was_idle = False
+            self._has_room = self._is_unsure = len(got) < limit
+        return got
+
+    def _claim(self, limit: int) -> list[Delivery]:
+        """Look into the queues, and open a write transaction only if they have a job."""
+        if self._undeclared:
+            self._declare()
+        with self._session.read():
+            heads = self._session.jobs.peek(self._connection, self._queues_json)
+            now = now_ms()
+            times = self._claimer.look(heads, now)
+        due = [head.queue for head in heads if head.due is not None and head.due <= now]
+        ready = [head.queue for head in heads if head.has_ready or head.queue in due]
+        times += [head.due for head in heads if head.due is not None and head.due > now]
+        self._due = min(times, default=None)
+        if not (ready or self._claimer.queues):
+            return []
+        return self._session.claim(functools.partial(self._take, ready, due), limit)
+
+    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
+        """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""
+        with transaction(self._session, self._prefix, size=limit * 256) as changing:
+            for queue in due:
+                changing.promote(queue, limit if is_reduced else max(limit, _PROMOTED_AT_ONCE))
+            receipt = self._new_receipt()
+            plain = functools.partial(self._share, changing, ready, receipt) if ready else None
+            got = self._claimer.claim(changing, limit, receipt, plain)
+        self._claimer.has_more |= is_reduced
+        self._held |= {each.receipt: each for each in got}
+        return got
+
+    def _share(self, changing: Transaction, queues: list[str], receipt: int, limit: int) -> list[Delivery]:
+        """Claim an equal share from each queue that has enough. Each call begins with another queue."""
+        self._shares += 1
+        start = self._shares % len(queues)
+        queues = queues[start:] + queues[:start]
+        got: list[Delivery] = []
+        while queues and len(got) < limit:
+            share = -(-(limit - len(got)) // len(queues))
+            for queue in list(queues):
+                taken = changing.claim(queue, receipt, min(share, limit - len(got)))
+                got += taken
+                if len(taken) < share:
+                    queues.remove(queue)
+        return got
+
+    def _settle(self, outcomes: Settled) -> list[Delivery]:
+        """Record outcomes in one transaction, and return the lost deliveries."""
+        session, me = self._session, self._session.id
+        mine = [each for each in outcomes if each[0].receipt[1] >> CLAIM_BITS == me]  # `_is_mine` without a call
+        lost = [each for each, _ in outcomes if not self._is_mine(each)] if len(mine) < len(outcomes) else []
+        if not mine:
+            return lost
+        with transaction(session, self._prefix, size=_size(mine)) as changing:
+            recorded = changing.settle(mine, self._name)
+            # Before the wake-ups, after which these workers no longer count as idle.
+            rivals = [
+                queue for queue in recorded.blocked if queue not in self._queues and session.has_idle_worker(queue)
+            ]
+        if rivals:
+            self._claimer.yield_to(rivals)
+        if recorded.has_private:
+            session.erase_deleted()
+        if recorded.uncounted:
+            session.count_depths(recorded.uncounted)
+        for delivery, _ in mine:
+            self._held.pop(delivery.receipt, None)
+        if self._cancelled:
+            self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
+        self._pruner.settled += len(mine)
+        return lost + recorded.lost
+
+    def _new_receipt(self) -> int:
+        self._claims += 1
+        return self._session.id << CLAIM_BITS | self._claims
+
+    def _is_mine(self, delivery: Delivery) -> bool:
+        """Tell whether this consumer made the receipt. Another consumer's receipt would match the job's row."""
+        return bool(delivery.receipt[1] >> CLAIM_BITS == self._session.id)
+
+    def _check_owner(self) -> None:
+        if os.getpid() != self._pid:
+            raise DibsError(
+                f"This consumer belongs to process {self._pid}; a forked child can't use it. Let the child call "
+                "consume() itself."
+            )
+        if not self._session.is_open:
+            raise DibsError("This consumer is closed.")
+
+
+def _size(outcomes: Settled) -> int:
+    results = [len(outcome.result) for _, outcome in outcomes if isinstance(outcome, Done) and outcome.result]
+    failures = [ERROR_BYTES for _, outcome in outcomes if isinstance(outcome, _FAILED)]
+    return sum([512 + len(each.message.body) for each, _ in outcomes]) + sum(results) + sum(failures)

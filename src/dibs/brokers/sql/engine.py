@@ -1,0 +1,211 @@
+"""What a database must provide to the SQL broker: an `Engine`, and the sessions that it opens.
+
+An engine owns connections, transactions, wake-ups and the knowledge of which workers are alive. It inherits from
+these protocols and implements their abstract members. The other members have defaults, which suit an engine without
+a disk. `tests/conformance/` holds the contract.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
+from typing import Protocol, TypeVar
+
+from dibs.brokers.contract import Capabilities
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.job_table import JobTable
+from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.workers import Worker
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.history import Begun
+from dibs.errors import BrokerError
+from dibs.ledger.job_info import Ending
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.facts import Facts
+from dibs.model.message import Delivery
+
+_T = TypeVar("_T")
+
+
+class Engine(Protocol):
+    """One database. Thread-safe. It connects at first use, and again after `close` or a fork."""
+
+    capabilities: Capabilities
+    #: Names the database in messages. It contains no password.
+    location: str
+
+    @abstractmethod
+    def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[Session]:
+        """Lend a session to the calling thread.
+
+        Args:
+            checks_deadlock: raise `BrokerBusy` if the session's holder waits for a lock of the calling thread.
+        """
+
+    @abstractmethod
+    def snapshot(self) -> AbstractContextManager[Connection]:
+        """Lend a connection whose reads all see the same state. Driver errors leave as `BrokerError`."""
+
+    @abstractmethod
+    def send(self, jobs: NewJobs) -> None:
+        """Create the jobs' queues, run `Transaction.enqueue`, commit durably and wake workers. See `Broker.send`."""
+
+    @abstractmethod
+    def send_in(self, connection: object, jobs: NewJobs) -> None:
+        """Do as `send` in the caller's own transaction, without a commit. See `Broker.send_in`."""
+
+    @abstractmethod
+    def join(self, queues: Sequence[str]) -> WorkerSession:
+        """Register a worker of these queues with `workers.register`. The names include the namespace."""
+
+    @abstractmethod
+    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
+        """Return a future of a job's end, as `queries.outcomes` reports it. See `Ledger.watch`."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close all sessions. Safe to call twice."""
+
+    def is_interrupted(self) -> bool:
+        """Tell whether a signal handler or finalizer has interrupted this thread's call. Only `send` works then."""
+        return False
+
+    def check_storage(self) -> None:
+        """See `Broker.check_storage`."""
+
+    def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
+        """See `Broker.examine`."""
+        return Facts(location=self.location, server=self.capabilities.server)
+
+    def identify(self) -> str:
+        """Return a text that identifies the database, however its URL is spelled. Creates nothing."""
+        return self.location
+
+    def lock_moves(self) -> AbstractContextManager[object]:
+        """Keep other movers out during the block, or raise `BrokerBusy`. The lock ends with its process."""
+        return nullcontext()
+
+
+class Session(Protocol):
+    """One connection, used by one thread at a time."""
+
+    @property
+    @abstractmethod
+    def connection(self) -> Connection:
+        """Use it only inside `read` or `write`."""
+
+    @property
+    @abstractmethod
+    def jobs(self) -> JobTable:
+        """The statements that change jobs in this engine."""
+
+    @abstractmethod
+    def read(self) -> AbstractContextManager[object]:
+        """Translate the driver's errors into `BrokerError`. Begins no transaction, and may be nested in `write`."""
+
+    @abstractmethod
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[object]:
+        """Run a write transaction that excludes other writers. Any exception rolls it back.
+
+        Args:
+            size: an estimate of the bytes that it writes.
+            is_enqueue: it stores new jobs, which an engine refuses first when space runs out.
+        """
+
+    @abstractmethod
+    def notify(self, changes: Changes) -> None:
+        """Wake the workers and callers that a committed transaction concerns. Never raises."""
+
+    @abstractmethod
+    def is_alive(self, worker: Worker) -> bool:
+        """Return False only if a registered worker is certainly dead."""
+
+    @abstractmethod
+    def read_status(self, worker: Worker) -> WorkerInfo | None:
+        """Return the status that a worker published last."""
+
+    def check(self) -> None:
+        """Raise a `BrokerError` if the database was replaced. Writes check this by themselves."""
+
+    def refuse_deadlock(self, *, is_thorough: bool) -> None:
+        """Raise `BrokerBusy` if a write would wait for the calling thread. A thorough check may be slow."""
+
+    def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
+        """Call `delete` with the number of jobs that it may change: `most`, or fewer while space is short."""
+        return delete(most)
+
+    def erase_deleted(self) -> None:
+        """Try to remove the traces of deleted jobs from the storage, now or soon. Call it between transactions."""
+
+    def is_uncertain(self, error: BrokerError) -> bool:  # noqa: ARG002
+        """Tell whether a write that raised this error may have committed."""
+        return False
+
+
+class WorkerSession(Session, Protocol):
+    """A worker's own session. The worker counts as alive while it is open. Its commits need not be durable."""
+
+    #: The worker's id in `dibs_workers`.
+    id: int
+    is_open: bool
+
+    @abstractmethod
+    def fileno(self) -> int:
+        """Return a descriptor that is readable when the worker is woken."""
+
+    @abstractmethod
+    def timeout(self) -> float:
+        """Return the seconds until `tend` must be called, even without a wake-up."""
+
+    @abstractmethod
+    def tend(self) -> bool:
+        """Consume the wake-ups, and run `Transaction.recover` for dead workers. True: look for cancel requests."""
+
+    @abstractmethod
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Ask to be woken for new jobs, or stop asking."""
+
+    @abstractmethod
+    def is_idle(self) -> bool:
+        """Tell whether the worker has asked to be woken, and has not been woken since."""
+
+    @abstractmethod
+    def publish_status(self, status: WorkerInfo) -> None:
+        """Make the worker's status available to `read_status`."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Run `Transaction.leave`, and disconnect. Called once."""
+
+    def keep_open(self) -> Sequence[int]:
+        """See `Consumer.keep_open`."""
+        return ()
+
+    def has_idle_worker(self, queue: str) -> bool:  # noqa: ARG002
+        """Tell whether any worker is idle and consumes this queue."""
+        return False
+
+    def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:  # noqa: ARG002
+        """Claim plain jobs by a shortcut if this idle worker was woken. None: it was not, or there is no shortcut."""
+        return None
+
+    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+        """Call `write` with the number of jobs to claim, and whether a lack of space has reduced it."""
+        return write(limit, False)
+
+    def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
+        """Call `write` with the outcomes, or with parts while space is short. Both return the lost deliveries."""
+        return write(outcomes)
+
+    def free_space(self, *, is_idle: bool) -> bool:  # noqa: ARG002
+        """Delete some history if space is short. True: there may be more to delete."""
+        return False
+
+    def repair(self, held: Collection[Receipt]) -> None:
+        """Do a bounded amount of the engine's own upkeep. `held` has the receipts of the worker's jobs."""
+
+    def count_depths(self, minutes: Collection[Begun]) -> None:
+        """Count the waiting jobs for the statistics of these minutes, without delaying the worker."""

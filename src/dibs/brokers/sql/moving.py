@@ -1,0 +1,291 @@
+"""The SQL broker as the source and the target of `dibs move`. `dibs.brokers.move_contract` states the contract.
+
+The source marks a job as running, with a receipt that no worker makes. No claim, purge or recovery touches such a
+job, and the mark outlasts a crash of the mover. The target stores the ids that have arrived in `dibs_moved`, in the
+transaction that stores the jobs.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from contextlib import ExitStack, closing
+from itertools import groupby, starmap
+from typing import Any
+
+from dibs.brokers.contract import QueueInfo
+from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveItem, MoveState, apart, new_mark
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.engine import Engine, Session
+from dibs.brokers.sql.job_table import MOVING, WAITING
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.sql.workers import CLAIM_BITS
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.connection import Connection
+from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
+from dibs.model.message import Message, now_ms
+from dibs.text.commands import command
+
+_STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
+
+_SIZE = "ifnull((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
+#: The order of each state's index.
+_ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
+# Each is served by its state's index, in its order.
+_NEXT = {
+    state: f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
+    for state, order in _ORDERS.items()
+}
+#: Parked jobs that are due count as ready.
+_NEXT_PARKED = f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
+# Served by dibs_running: no worker has the id 0.
+_MARKED = f"""
+SELECT {MOVING} FROM dibs_jobs
+WHERE state = 2 AND receipt < 1 << {CLAIM_BITS} AND (receipt, seq) > (?, ?) ORDER BY receipt, seq LIMIT {BATCH}
+"""  # noqa: S608
+_COUNT_MARKED = f"""
+SELECT queue, receipt & 3, count(*) FROM dibs_jobs WHERE state = 2 AND receipt < 1 << {CLAIM_BITS} GROUP BY 1, 2
+"""  # noqa: S608
+_COUNT_RUNNING = f"""
+SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= 1 << {CLAIM_BITS} GROUP BY queue
+"""  # noqa: S608
+
+_CAME = "INSERT OR IGNORE INTO dibs_moved (job) VALUES (?)"
+# Served by the index of the ids.
+_TAKEN = f"SELECT task, enqueued, {queries.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
+_ARRIVED = "SELECT job FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
+_FORGET = "DELETE FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"
+
+
+class SqlSource:
+    """The jobs of one database, or of one namespace in it. See `MoveSource`.
+
+    Args:
+        engine: the database.
+        count: `Broker.queues`.
+        prefix: the namespace with its dot, or "".
+    """
+
+    def __init__(self, engine: Engine, count: Callable[[Collection[str]], list[QueueInfo]], *, prefix: str) -> None:
+        self._engine = engine
+        self._count = count
+        self._prefix = prefix
+        self._lock = ExitStack()
+        #: The `seq` of each job that is returned when the present pass ends.
+        self._held: set[int] = set()
+        self.mark = new_mark()
+
+    @property
+    def place(self) -> str:
+        """The identity of the database."""
+        with self._engine.session():  # opens it, or raises that it is missing
+            return self._engine.identify()
+
+    def begin(self) -> None:
+        """Keep other movers out."""
+        self._lock.enter_context(self._engine.lock_moves())
+
+    def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
+        """Return the counts of each queue. A job that a crashed mover marked counts in its earlier state."""
+        infos = {info.name: info for info in self._count(names) if not names or info.name in names}
+        for name in names:
+            if name not in infos:
+                raise UnknownQueue(
+                    f"There is no queue {name!r} in {self._engine.location}. "
+                    f"List the queues with: {command('queues')}"
+                )
+        found: dict[str, dict[MoveState, int | None]] = {
+            name: {"ready": info.ready, "delayed": info.delayed, "dead": info.dead} for name, info in infos.items()
+        }
+        states: dict[int, MoveState] = {number: state for state, number in _STATES.items()}
+        for stored, number, count in self._select(_COUNT_MARKED):
+            queue = stored.removeprefix(self._prefix)
+            if stored.startswith(self._prefix) and queue in found and number in states:
+                found[queue][states[number]] = (found[queue][states[number]] or 0) + count
+        return found
+
+    def running(self, queues: Collection[str]) -> dict[str, int | None]:
+        """Return how many jobs the workers hold."""
+        counted = dict(self._select(_COUNT_RUNNING))
+        return {queue: counted.get(self._prefix + queue, 0) for queue in queues}
+
+    def doubtful(self, queues: Collection[str]) -> Generator[list[MoveItem]]:
+        """Yield the jobs that crashed movers have marked. They stay marked until they are deleted or returned."""
+        stored = {self._prefix + queue for queue in queues}
+        place = (-1, -1)
+        try:
+            while found := list(starmap(rows.MovingRow, self._select(_MARKED, place))):
+                place = (found[-1].receipt, found[-1].seq)
+                pieces = [self._piece(row, is_doubtful=True) for row in found if row.queue in stored]
+                for _, alike in groupby(pieces, key=lambda piece: piece.letter is None):
+                    yield from apart(list(alike))
+        finally:
+            self._release()
+
+    def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
+        """Yield the jobs in that state, queue by queue, in the order in which they would be claimed."""
+        if state == "ready" and self._select(_COUNT_RUNNING):
+            self._take_over()
+        try:
+            for queue in queues:
+                while pieces := self._mark_next(self._prefix + queue, state):
+                    self._held.update(piece.hold for piece in pieces)
+                    yield from apart(pieces)
+        finally:
+            self._release()
+
+    def let_go(self, pieces: Sequence[MoveItem]) -> list[str]:
+        """Delete the jobs with their history, and return the ids of those that were cancelled meanwhile."""
+        seqs = [piece.hold for piece in pieces]
+        with self._engine.session() as session, transaction(session, self._prefix, size=len(seqs) * 512) as changing:
+            count, cancelled = changing.delete_moved(seqs)
+            if count != len(seqs):
+                raise BrokerError(
+                    f"Another program changed {len(seqs) - count} of {len(seqs)} jobs in {self._engine.location} "
+                    "during the move. Compare the source and the target by hand."
+                )
+            session.connection.execute(_FORGET, (_ids(pieces),))  # left by a mover that crashed while bringing them
+        self._held.difference_update(seqs)
+        return cancelled
+
+    def give_back(self, pieces: Sequence[MoveItem]) -> None:
+        """Return the jobs when the pass ends. Otherwise the pass would meet them again."""
+        self._held.update(piece.hold for piece in pieces)
+
+    def leave_in_doubt(self, pieces: Sequence[MoveItem]) -> None:
+        """Leave the jobs marked."""
+        self._held.difference_update(piece.hold for piece in pieces)
+
+    def close(self) -> None:
+        """Let other movers in."""
+        self._lock.close()
+
+    def _take_over(self) -> None:
+        """Requeue the jobs of dead workers, because no live worker may be left to do it."""
+        with closing(SqlConsumer(self._engine.join(()), (), prefix=self._prefix)) as consumer:
+            consumer.receive(0)
+
+    def _mark_next(self, stored: str, state: MoveState) -> list[MoveItem]:
+        with self._engine.session() as session:
+            with session.read():
+                found = _find_next(session.connection, stored, state)
+            if not found:
+                return []
+            with transaction(session, self._prefix, size=len(found) * 256) as changing:
+                seqs = list(_fitting(_find_next(session.connection, stored, state)))
+                marked = changing.hold_for_move(seqs, self.mark)
+        return [self._piece(row, is_doubtful=False) for row in marked]
+
+    def _release(self) -> None:
+        held, self._held = self._held, set()
+        if not held:
+            return
+        with self._engine.session() as session, transaction(session, self._prefix, size=len(held) * 128) as changing:
+            changing.return_from_move(held)
+
+    def _piece(self, row: rows.MovingRow, *, is_doubtful: bool) -> MoveItem:
+        queue = row.queue.removeprefix(self._prefix)
+        return MoveItem(
+            message=rows.to_message(row, queue),
+            letter=rows.to_letter(row, queue) if rows.was_dead(row.receipt) else None,
+            hold=row.seq,
+            mark=row.receipt >> rows.STATE_BITS,
+            is_doubtful=is_doubtful,
+        )
+
+    def _select(self, statement: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
+        with self._engine.session() as session, session.read():
+            return session.connection.execute(statement, values).fetchall()
+
+
+class SqlSink:
+    """The database that receives the jobs. See `MoveSink`."""
+
+    def __init__(self, engine: Engine, *, prefix: str) -> None:
+        self._engine = engine
+        self._prefix = prefix
+
+    def is_at(self, place: str) -> bool:
+        """Tell whether `place` is this database."""
+        return place == self._engine.identify()
+
+    def begin(self, mark: int) -> None:
+        """Do nothing: a job and its proof are stored in one transaction."""
+
+    def arrived(self, pieces: Sequence[MoveItem]) -> Arrivals:
+        """Return the jobs that have a proof."""
+        with self._engine.session() as session, session.read():
+            found = session.connection.execute(_ARRIVED, (_ids(pieces),)).fetchall()
+        return Arrivals(frozenset(job for (job,) in found), is_sure=True)
+
+    def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
+        """Insert the jobs and their proofs in one transaction."""
+        size = sum(len(piece.message.body) + 512 for piece in pieces)
+        with self._engine.session() as session:
+            try:
+                with transaction(session, self._prefix, size=size, is_enqueue=True) as changing:
+                    changing.add_queues({self._prefix + piece.message.queue for piece in pieces})
+                    refused = {piece.id: why for piece in pieces if (why := self._insert(session, changing, piece))}
+                    session.connection.executemany(
+                        _CAME, [(piece.id,) for piece in pieces if piece.id not in refused]
+                    )
+            except BrokerError as error:
+                if session.is_uncertain(error):
+                    raise HandoverUncertain(str(error), ids=[piece.id for piece in pieces]) from error
+                raise
+        return refused
+
+    def forget(self, pieces: Sequence[MoveItem]) -> None:
+        """Delete the proofs."""
+        with self._engine.session() as session, session.write():
+            session.connection.execute(_FORGET, (_ids(pieces),))
+
+    def close(self) -> None:
+        """Do nothing: the broker closes the connections."""
+
+    def _insert(self, session: Session, changing: Transaction, piece: MoveItem) -> str | None:
+        """Insert one job, or return why it cannot be stored here."""
+        try:
+            changing.insert_moved(piece.message, piece.letter)
+        except session.jobs.faults as error:
+            if not session.jobs.is_duplicate(error):
+                return f"A field has a wrong type or size: {error}."
+            if not _is_same(session.connection, piece.message):
+                return f"Its id is in use by another job in {self._engine.location}."
+        return None
+
+
+def _is_same(connection: Connection, message: Message) -> bool:
+    """Tell whether the job with this id is this message: it has arrived before, and may have run since."""
+    task, enqueued, body = connection.execute(_TAKEN, (message.id,)).fetchone()
+    return (
+        task == message.task
+        and _in_seconds(enqueued) == _in_seconds(message.enqueued)  # RabbitMQ keeps only whole seconds
+        and body in (message.body, b"")  # a private job loses its body when it ends
+    )
+
+
+def _in_seconds(time: int | None) -> int | None:
+    return None if time is None else time // 1000
+
+
+def _find_next(connection: Connection, queue: str, state: MoveState) -> list[tuple[int, int]]:
+    found = connection.execute(_NEXT[state], (queue, BATCH)).fetchall()
+    if found or state != "ready":
+        return found
+    return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now_ms()}).fetchall()
+
+
+def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:
+    """Yield the `seq` of as many jobs as fit into a batch."""
+    total = 0
+    for seq, size in found:
+        total += size
+        if total > BATCH_BYTES and total > size:
+            return
+        yield seq
+
+
+def _ids(pieces: Sequence[MoveItem]) -> str:
+    return json.dumps([piece.id for piece in pieces])

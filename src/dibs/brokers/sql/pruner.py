@@ -1,0 +1,49 @@
+"""Paces the deletion of finished jobs whose `keep` has passed. `dibs.brokers.tables.pruning` has the statements."""
+
+from __future__ import annotations
+
+import math
+import time
+
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.tables import pruning
+from dibs.model.message import now_ms
+
+#: The jobs that one transaction deletes, which takes a few ms, and the seconds between two.
+_AT_ONCE, _EVERY = 500, 1.0
+#: An idle worker with more to delete rests this many times as long as the last transaction took.
+_REST = 4
+
+
+class Pruner:
+    """Deletes a batch each second, and two jobs for each one that its worker settles. An idle worker catches up."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._next_pruning = 0.0
+        #: The last transaction left jobs to delete.
+        self._is_behind = False
+        #: The jobs that were settled since then.
+        self.settled = 0
+
+    def timeout(self) -> float:
+        """Return the seconds until an idle worker should call `prune`."""
+        return max(0.0, self._next_pruning - time.monotonic()) if self._is_behind else math.inf
+
+    def prune(self, *, is_idle: bool) -> None:
+        """Delete one batch if it is time."""
+        now = time.monotonic()
+        if now < self._next_pruning and not (self._is_behind and self.settled * 2 >= _AT_ONCE):
+            return
+        self._next_pruning = now + _EVERY
+        self.settled = 0
+        with self._session.read():
+            self._is_behind = pruning.has_forgettable(self._session.connection, now_ms())
+        if self._is_behind:
+            self._is_behind = self._session.deleting(self._delete, _AT_ONCE)
+            if self._is_behind and is_idle:
+                self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
+
+    def _delete(self, most: int) -> bool:
+        with self._session.write(size=most * 256):
+            return pruning.prune(self._session.connection, now_ms(), most) == most

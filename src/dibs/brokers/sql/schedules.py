@@ -1,0 +1,33 @@
+"""Reads and changes the schedules of one database."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.schedule_table import ScheduleTable
+from dibs.schedules.changes import Change, apply
+from dibs.schedules.records import Record
+
+
+class SqlSchedules:
+    """See `ScheduleStore`."""
+
+    def __init__(self, engine: Engine, *, prefix: str) -> None:
+        self._engine = engine
+        self._prefix = prefix
+
+    def read(self, name: str | None = None) -> list[Record]:
+        """Return all schedules, or the one with this name."""
+        with self._engine.session() as session, session.read():
+            table = ScheduleTable(session.connection, self._prefix)
+            return table.all() if name is None else list(filter(None, [table.get(name)]))
+
+    def change(self, changes: Sequence[Change]) -> None:
+        """Apply changes in one transaction."""
+        with self._engine.session(checks_deadlock=True) as session:
+            session.refuse_deadlock(is_thorough=False)
+            with session.write(size=len(changes) * 1024):
+                table = ScheduleTable(session.connection, self._prefix)
+                for change in changes:
+                    apply(table, change)

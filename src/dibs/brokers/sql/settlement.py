@@ -1,0 +1,158 @@
+"""The meaning of outcomes: what a batch of them stores, deletes, requeues and ends. No I/O."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Any, assert_never
+
+import msgspec
+
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.changes import JobEnded
+from dibs.brokers.sql.runs import RunRow
+from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
+from dibs.ledger.tally import MinuteSums
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
+
+#: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
+Receipt = tuple[int, int]
+Settled = Sequence[tuple[Delivery, Outcome]]
+
+
+class Finished(msgspec.Struct, gc=False):
+    """A job that is done and kept."""
+
+    started: int | None
+    ended: int
+    worker: str
+    note: str | None
+    result: bytes | None
+    seq: int
+    receipt: int
+
+
+class Settlement:
+    """One batch of outcomes, sorted by what must be written."""
+
+    def __init__(self, outcomes: Settled, *, prefix: str, worker: str) -> None:
+        self._prefix = prefix
+        self._worker = worker
+        self._now = now_ms()
+        self.count = len(outcomes)
+        # For `JobTable.settle`. Each delivery is in exactly one of these five.
+        self.finished: list[Finished] = []
+        #: Start, end, worker, note and receipt.
+        self.cancelled: list[tuple[Any, ...]] = []
+        #: Start, end, worker, reason, error, crashes and receipt.
+        self.buried: list[tuple[Any, ...]] = []
+        self.released: list[Receipt] = []
+        #: Jobs that are not kept, and those that get a new row for their retry.
+        self.removed: list[Receipt] = []
+        #: Kept jobs that lose their body. A private one also loses its error and headers.
+        self.emptied: list[Delivery] = []
+        #: The ids of done jobs with a large body that is not private.
+        self.large: list[str] = []
+        # For `Transaction.settle`.
+        self.ended: list[JobEnded] = []
+        self.forgotten: list[str] = []
+        self.follow_ups: list[Message] = []
+        self.retries: list[tuple[Message, rows.JobRow]] = []
+        #: The retries whose tags have changed.
+        self.retagged: list[Message] = []
+        #: The retried and the released jobs.
+        self.returning: list[Message] = []
+        self.runs: list[RunRow] = []
+        self.logs: list[tuple[str, Sequence[str]]] = []
+        #: A private job is done or cancelled.
+        self.has_private = False
+        self.sums = MinuteSums()
+        self.sums.add_all(outcomes, prefix=prefix, now=self._now)
+        finish, end = self.finished.append, self.ended.append
+        for delivery, outcome in outcomes:
+            # A shortcut for the most common case.
+            if isinstance(outcome, Done) and (run := outcome.run) is not None and not run.log:
+                message = delivery.message
+                if message.keep > 0 and not message.is_private and len(message.body) <= BODY_BYTES:
+                    finish(Finished(run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt))
+                    end(JobEnded(message.id, prefix + message.queue, "done", message.headers, False))
+                    continue
+            self._add(delivery, outcome)
+
+    def _add(self, delivery: Delivery, outcome: Outcome) -> None:
+        message = delivery.message
+        queue, is_private = self._prefix + message.queue, message.is_private
+        match outcome:
+            case Done(result, note, run):
+                self.ended.append(JobEnded(message.id, queue, "done", message.headers, is_private))
+                self._finish(delivery, result, note, run)
+            case Cancelled(run):
+                self.ended.append(JobEnded(message.id, queue, "cancelled", message.headers, is_private))
+                if self._is_kept(delivery, run):
+                    self.cancelled.append(
+                        (*self._times(run), PRIVATE_NOTE if is_private else None, *delivery.receipt)
+                    )
+            case Dead(reason, error, crashes, run, follow_ups):
+                shown = None if is_private else error
+                self.ended.append(JobEnded(message.id, queue, "dead", message.headers, is_private, reason, shown))
+                self.follow_ups += follow_ups
+                self._keep_log(delivery, run)
+                self.buried.append((*self._times(run), reason, error, crashes, *delivery.receipt))
+            case RetryIn(delay, retry, run):
+                self._keep_log(delivery, run)
+                self._retry(delivery, delay, retry, run)
+                self.returning.append(retry)
+            case Released():
+                self.released.append(delivery.receipt)
+                self.returning.append(message)
+            case _:
+                assert_never(outcome)
+
+    def _finish(self, delivery: Delivery, result: bytes | None, note: str | None, run: Run | None) -> None:
+        message = delivery.message
+        if rows.is_apart(message):
+            self.large.append(message.id)
+        if not self._is_kept(delivery, run):
+            return
+        if message.is_private:
+            result, note = None, PRIVATE_NOTE
+        elif len(message.body) > BODY_BYTES:
+            note = note or body_note(len(message.body))
+            self.emptied.append(delivery)
+        self.finished.append(Finished(*self._times(run), note, result, *delivery.receipt))
+
+    def _is_kept(self, delivery: Delivery, run: Run | None) -> bool:
+        """Tell whether a done or cancelled job is kept, and list the parts of it that are not."""
+        message = delivery.message
+        self.has_private |= message.is_private
+        if message.keep <= 0:
+            self.removed.append(delivery.receipt)
+            self.forgotten.append(message.id)
+            return False
+        if message.is_private:
+            self.emptied.append(delivery)
+        self._keep_log(delivery, run)
+        return True
+
+    def _retry(self, delivery: Delivery, delay: float, message: Message, run: Run | None) -> None:
+        self.removed.append(delivery.receipt)
+        row = rows.to_row(message, self._prefix)
+        row.due = self._now + math.ceil(delay * 1000) if delay > 0 else message.due
+        row.state = rows.DELAYED if delay > 0 else rows.READY
+        self.retries.append((message, row))
+        if message.headers and message.tags != delivery.message.tags:
+            self.retagged.append(message)
+        if run is None:
+            return
+        row.started, row.worker = run.started, self._worker
+        attempt, error = delivery.message.attempt, None if message.is_private else message.error
+        self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self._worker, "retry", error))
+
+    def _keep_log(self, delivery: Delivery, run: Run | None) -> None:
+        if run is not None and run.log:
+            self.logs.append((delivery.message.id, run.log))
+
+    def _times(self, run: Run | None) -> tuple[int | None, int, str]:
+        """Return the start, which is None if nothing ran, the end, and the worker."""
+        return (None, self._now, self._worker) if run is None else (run.started, run.ended, self._worker)

@@ -1,0 +1,357 @@
+"""Every change of a job's state, each with all its consequences.
+
+    with transaction(session, prefix) as changing:
+        changing.purge("mail", "ready", 1000)
+
+The public methods of `Transaction` follow a job's life. The consequences are written once, in its private methods:
+`_insert` for a new job, `_line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
+every way in which a job ends. Only two shortcuts of an engine bypass this module: the insert and the claim of plain
+jobs, which have no consequence but a wake-up.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import groupby
+from typing import NamedTuple
+
+from dibs.brokers.contract import CancelAnswer, PurgeState
+from dibs.brokers.sql import cancels, end_events, rows, runs, workers
+from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.gate import merges, parking
+from dibs.brokers.sql.job_table import JobTable, Place, Removed
+from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
+from dibs.brokers.tables import history, pruning, tags
+from dibs.brokers.tables.connection import Connection
+from dibs.errors import DibsError, JobExists, UsageError
+from dibs.ledger.job_info import Note
+from dibs.model.keys import KEYS
+from dibs.model.merging import Merges
+from dibs.model.message import Delivery, Message
+from dibs.model.selection import visible_tags
+from dibs.outcome import DeadLetter
+
+_ADD_QUEUE = "INSERT OR IGNORE INTO dibs_queues (name) VALUES (?)"
+
+
+class Recorded(NamedTuple):
+    """The result of `Transaction.settle`."""
+
+    #: Deliveries that are no longer held. Their outcomes were ignored.
+    lost: list[Delivery]
+    #: Minutes whose waiting jobs have not been counted yet.
+    uncounted: list[history.Begun]
+    #: A private job is done or cancelled.
+    has_private: bool
+    #: The queues in which jobs wait for a key, if a key was freed.
+    blocked: list[str]
+
+
+class Departure(NamedTuple):
+    """The result of `Transaction.leave` and `Transaction.recover`."""
+
+    requeued: int
+    #: False if the worker may have more jobs, or if another process has removed it.
+    is_removed: bool
+
+
+@contextmanager
+def transaction(
+    session: Session, prefix: str = "", *, size: int = 0, is_enqueue: bool = False
+) -> Iterator[Transaction]:
+    """Run a write transaction, and send its wake-ups after the commit. See `Session.write` for the options."""
+    changing = Transaction(session.connection, session.jobs, prefix)
+    with session.write(size=size, is_enqueue=is_enqueue):
+        yield changing
+    session.notify(changing.changes)
+
+
+class Transaction:
+    """The transitions, inside one open write transaction. Queue names include the namespace.
+
+    Args:
+        connection: in the transaction.
+        jobs: the engine's statements.
+        prefix: the namespace of the messages with its dot, or "".
+    """
+
+    __slots__ = ("_connection", "_jobs", "_prefix", "changes")
+
+    def __init__(self, connection: Connection, jobs: JobTable, prefix: str = "") -> None:
+        self._connection = connection
+        self._jobs = jobs
+        self._prefix = prefix
+        self.changes = Changes()
+
+    def add_queues(self, queues: Iterable[str]) -> None:
+        """Create the missing queues."""
+        if names := [(name,) for name in queues]:
+            self._connection.executemany(_ADD_QUEUE, names)
+
+    def enqueue(self, sends: Sequence[rows.NewJobs]) -> None:
+        """Insert the jobs of these sends in order, and set each one's `merged`. Their queues must exist.
+
+        Raises:
+            JobTable.faults: a message was refused. The caller must roll back.
+        """
+        for is_plain, group in groupby(sends, lambda send: bool(send.plain)):
+            alike = list(group)
+            if is_plain:
+                self._jobs.insert_plain(self._connection, [each for send in alike for each in send.plain])
+            for send in alike:
+                if is_plain:
+                    self.changes.inserted += send.messages
+                    self.wake(send.queues, len(send.messages))
+                else:
+                    send.merged = self._insert(send.messages, send.rows, may_merge=True)
+                    merges.store(self._connection, send.merged)
+
+    def enqueue_or_refuse(self, send: rows.NewJobs, location: str) -> DibsError | None:
+        """Insert all jobs of a send, or none and return the error. The transaction can continue either way."""
+        error = None
+        self._connection.execute("SAVEPOINT handover")
+        try:
+            self.enqueue([send])
+        except self._jobs.faults as fault:
+            self._connection.execute("ROLLBACK TO handover")
+            error = self.explain(fault, send, location)
+        self._connection.execute("RELEASE handover")
+        return error
+
+    def explain(self, fault: Exception, send: rows.NewJobs, location: str) -> DibsError:
+        """Return the error for a send that the database refused. Its inserts must be rolled back."""
+        error: DibsError
+        if self._jobs.is_duplicate(fault):
+            taken = self._jobs.find_taken(self._connection, send.ids)
+            names = sorted(taken | {job_id for job_id, count in Counter(send.ids).items() if count > 1})
+            listed = ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
+            how = "already in use" if taken else "given twice in one call"
+            error = JobExists(f"Job ids {how} in {location}: {listed}. Nothing was stored.", ids=names)
+        else:
+            error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
+        error.__cause__ = fault
+        return error
+
+    def insert_tick(self, job: Message) -> Merges:
+        """Insert a schedule's job, unless it is merged into a unique job."""
+        row = rows.to_row(job, self._prefix)
+        self.add_queues([row.queue])
+        return self._insert([job], [row], may_merge=True)
+
+    def insert_moved(self, message: Message, letter: DeadLetter | None) -> None:
+        """Insert a job or a dead letter from another broker. Its queue must exist. Can raise `JobTable.faults`."""
+        row = (
+            rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
+        )
+        self._insert([message], [row], may_merge=False)
+
+    def promote(self, queue: str, limit: int) -> None:
+        """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
+        self._jobs.promote(self._connection, queue, limit)
+
+    def claim(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
+        """Claim at most `limit` ready jobs, in order."""
+        claimed = self._jobs.claim(self._connection, queue, receipt, limit)
+        return rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+
+    def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
+        """Claim the parked jobs that the gate chose for this queue at `now`."""
+        claimed = self._jobs.claim_parked(self._connection, seqs, queue, receipt, now)
+        return rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+
+    def park_strays(self, claimed: list[Delivery]) -> list[Delivery]:
+        """Park the claimed jobs with keys, which an older version made ready. Return the others."""
+        if not (ids := parking.gated_ids([each.message for each in claimed if each.message.headers])):
+            return claimed
+        queues = self._jobs.requeue(self._connection, [each.receipt for each in claimed if each.message.id in ids])
+        self._line_up(list(queues.values()), ids)
+        return [each for each in claimed if each.message.id not in ids]
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]], worker: str) -> None:
+        """Store the progress, logs and interrupted runs of the deliveries that are still held."""
+        runs.store_notes(self._connection, notes)
+        for delivery, note in notes:
+            if (run := note.interrupted) is not None:
+                runs.add_interrupted(self._connection, delivery, run, worker)
+                # The job starts again. If that run is lost, it must not overlap the interrupted one.
+                self._jobs.restart(self._connection, delivery.receipt, run.ended)
+
+    def settle(self, outcomes: Settled, worker: str) -> Recorded:
+        """Record outcomes. A job that would run again is cancelled instead if that was requested."""
+        connection = self._connection
+        lost: list[Delivery] = []
+        settlement = Settlement(outcomes, prefix=self._prefix, worker=worker)
+        if not self._jobs.settle(connection, settlement):
+            outcomes, lost = self._split_lost(outcomes)
+            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker)
+            self._jobs.settle(connection, settlement)
+        if settlement.retries:
+            self._jobs.insert(connection, [row for _, row in settlement.retries])
+            self._store_parts([message for message, _ in settlement.retries], tagged=settlement.retagged)
+        if returning := settlement.returning:
+            self._line_up([self._prefix + message.queue for message in returning], parking.gated_ids(returning))
+        if settlement.follow_ups:
+            new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
+            self.add_queues({row.queue for row in new})
+            self._insert(settlement.follow_ups, new, may_merge=False)
+        uncounted = history.add(connection, settlement.sums)
+        if settlement.runs:
+            runs.add(connection, settlement.runs)
+        if settlement.logs:
+            runs.store_logs(connection, settlement.logs)
+        self._end(settlement.ended, deleted=settlement.forgotten)
+        self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
+        freed = len([each for each, _ in outcomes if KEYS in each.message.headers])
+        # A job has up to two keys, and this worker may be idle too.
+        blocked = self.wake_blocked(2 * freed + 1) if freed else []
+        return Recorded(lost, uncounted, settlement.has_private, blocked)
+
+    def leave(self, worker: int, most: int = ALL) -> Departure:
+        """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
+        count = self._requeue(self._jobs.requeue_worker(self._connection, worker, most, has_died=False))
+        return Departure(count, count < most and workers.remove(self._connection, worker))
+
+    def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
+        """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
+        runs.add_lost(self._connection, worker, most)
+        count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
+        return Departure(count, count < most and workers.remove(self._connection, worker.id))
+
+    def requeue_strays(self, receipts: Collection[Receipt]) -> int:
+        """Requeue running jobs that no worker holds, and return their number."""
+        return self._requeue(self._jobs.requeue(self._connection, receipts))
+
+    def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
+        """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`."""
+        answers, receipts = cancels.request(self._connection, jobs, prefix=self._prefix)
+        self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
+        self._cancel_requested()
+        return answers
+
+    def purge(self, queue: str, state: PurgeState, most: int) -> int:
+        """Delete at most `most` waiting jobs, and return their number."""
+        purged = self._jobs.purge(self._connection, queue, state, most)
+        parking.unindex(self._connection, [job.seq for job in purged])
+        self._end(_events(purged, "purged"), deleted=[job.id for job in purged])
+        return len(purged)
+
+    def replay(self, queue: str, places: Sequence[Place]) -> int:
+        """Put dead letters at the end of their queue, at attempt 1. Return their number."""
+        runs.add_dead(self._connection, places)
+        ids = self._jobs.replay(self._connection, places)
+        pruning.forget_notes(self._connection, ids)
+        self._line_up([queue] * len(ids), ids)
+        return len(ids)
+
+    def drop(self, places: Sequence[Place]) -> int:
+        """Delete dead letters, and return their number. They ended when they died."""
+        ids = self._jobs.drop(self._connection, places)
+        self._end([], deleted=ids)
+        return len(ids)
+
+    def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
+        """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
+        parking.unindex(self._connection, seqs)
+        held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
+        return [held[seq] for seq in seqs]
+
+    def return_from_move(self, seqs: Collection[int]) -> None:
+        """Put jobs that were not moved back into their earlier state."""
+        self._requeue(self._jobs.return_from_move(self._connection, seqs))
+
+    def delete_moved(self, seqs: Sequence[int]) -> tuple[int, list[str]]:
+        """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
+        moved = self._jobs.delete_moved(self._connection, seqs)
+        ids = [job.id for job in moved]
+        self._end(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), deleted=ids)
+        return len(ids), list(self._apply_cancels(ids))
+
+    def wake(self, queues: Collection[str], count: int = ALL) -> None:
+        """Wake at most `count` idle workers of these queues after the commit."""
+        if queues:
+            self.changes.wakeups.append((queues, count))
+
+    def wake_blocked(self, count: int = ALL) -> list[str]:
+        """Do as `wake` for the queues in which jobs wait for a key, and return those queues."""
+        queues = parking.blocked_queues(self._connection)
+        self.wake(queues, count)
+        return queues
+
+    def _insert(self, messages: Sequence[Message], new: Sequence[rows.JobRow], *, may_merge: bool) -> Merges:
+        """Store new jobs. With `may_merge`, a call of a unique task can join an existing job instead."""
+        self._jobs.insert(self._connection, new)
+        merged, unparked = Merges(), []
+        if may_merge:
+            merged = parking.admit(self._connection, messages)
+        else:
+            unparked = parking.gated_ids(messages)
+        stored = [message for message in messages if message.id not in merged]
+        self._store_parts(stored, tagged=stored)
+        self._line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
+        self.changes.inserted += stored
+        return merged
+
+    def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
+        """Store the large bodies of `messages`, and index the tags of `tagged`."""
+        self._jobs.store_bodies(self._connection, messages)
+        tags.store(
+            self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
+        )
+
+    def _line_up(self, queues: Collection[str], ids: Sequence[str]) -> None:
+        """Complete a statement that made jobs ready or delayed.
+
+        Args:
+            queues: the queue of each job.
+            ids: of the jobs that may have keys.
+        """
+        parking.park(self._connection, ids)
+        self.wake(set(queues), len(queues))
+
+    def _requeue(self, queues: Mapping[str, str]) -> int:
+        """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
+        self._line_up(list(queues.values()), list(queues))
+        if queues:
+            self._apply_cancels(queues)
+        self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
+        return len(queues)
+
+    def _split_lost(self, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
+        """Return the outcomes of held deliveries, and the lost deliveries. A second outcome counts as lost."""
+        held, lost, seen = [], [], set()
+        for delivery, outcome in outcomes:
+            if delivery.receipt in seen or not self._jobs.is_held(self._connection, delivery.receipt):
+                lost.append(delivery)
+            else:
+                held.append((delivery, outcome))
+                seen.add(delivery.receipt)
+        return held, lost
+
+    def _apply_cancels(self, ids: Iterable[str]) -> set[str]:
+        """Resolve the cancel requests for jobs that have stopped running, and return the ids that had one."""
+        requested = cancels.requested(self._connection)
+        if requested and (requested := requested.intersection(ids)):
+            self._cancel_requested()
+        return requested
+
+    def _cancel_requested(self) -> None:
+        """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
+        cancels.unindex(self._connection)
+        cancelled = self._jobs.cancel_requested(self._connection)
+        self._end(_events(cancelled, "cancelled"), deleted=[job.id for job in cancelled if job.keep <= 0])
+        cancels.delete_resolved(self._connection)
+
+    def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
+        """Complete a statement that ended or deleted jobs. `deleted` has the ids of those whose rows are gone."""
+        if events:
+            end_events.handle(self._connection, events, self._prefix)
+            self.changes.ended += events
+        if deleted:
+            pruning.forget(self._connection, deleted)
+
+
+def _events(jobs: Iterable[Removed], status: EndStatus) -> list[JobEnded]:
+    return [JobEnded(job.id, job.queue, status, tags.read_headers(job.headers), bool(job.private)) for job in jobs]

@@ -1,0 +1,76 @@
+"""The table `dibs_workers`, and the receipts that tie a running job to its worker. Begins no transaction.
+
+A worker has a row until it leaves or is found dead. Only the engine can tell whether it is alive.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import insert_into
+
+#: The low bits of a receipt, which number a worker's claims. 40 bits last 3 years at 10,000 claims a second, and
+#: leave room for 8 million workers.
+CLAIM_BITS = 40
+
+
+class Worker(NamedTuple):
+    """A worker's row. `boot`, `lock` and `slot` are for the engine."""
+
+    id: int
+    host: str
+    pid: int
+    boot: str
+    lock: str
+    #: JSON, with the namespace.
+    queues: str
+    slot: int
+
+    @property
+    def name(self) -> str:
+        """The name under which its runs are recorded."""
+        return f"{self.host}:{self.pid}"
+
+
+COLUMNS = ", ".join(Worker._fields)
+
+_ALL = f"SELECT {COLUMNS} FROM dibs_workers ORDER BY id"  # noqa: S608 -- of constants
+_FREE_SLOT = """
+SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers)
+WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
+"""
+_ADD = insert_into("dibs_workers", ("slot", "host", "pid", "boot", "started", "lock", "queues")) + " RETURNING id"
+_REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
+
+
+def register(connection: Connection, queues: Sequence[str], *, started: int, boot: str = "") -> tuple[int, int]:
+    """Add a row for a worker in this process. Return its id, which is never used again, and the lowest free slot."""
+    (slot,) = connection.execute(_FREE_SLOT).fetchone()
+    values = slot, socket.gethostname(), os.getpid(), boot, started, "", json.dumps(list(queues))
+    ((worker,),) = connection.execute(_ADD, values).fetchall()
+    return worker, slot
+
+
+def remove(connection: Connection, worker: int) -> bool:
+    """Delete a worker's row, and tell whether it existed."""
+    return connection.execute(_REMOVE, (worker,)).rowcount > 0
+
+
+def read_all(connection: Connection) -> list[Worker]:
+    """Return the registered workers, oldest first."""
+    return [Worker(*row) for row in connection.execute(_ALL).fetchall()]
+
+
+def own_name() -> str:
+    """Return `Worker.name` for this process."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
+def receipts_of(worker: int) -> tuple[int, int]:
+    """Return the first and the last receipt that a worker can make."""
+    return worker << CLAIM_BITS, (worker + 1 << CLAIM_BITS) - 1

@@ -1,0 +1,102 @@
+"""The resources that one process has open for one database file."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+
+from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
+from dibs.brokers.sqlite.group_commit import GroupCommit
+from dibs.brokers.sqlite.notifier import IdleWorkers
+from dibs.brokers.sqlite.results import ResultWaiter, Waiters
+from dibs.brokers.sqlite.session import SqliteSession
+from dibs.brokers.sqlite.store import Store
+from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
+from dibs.errors import BrokerError
+from dibs.process.closing import close_with
+
+
+class OpenDatabase:
+    """The store, the wake-up boards, the sessions, and the thread that waits for results."""
+
+    def __init__(self, store: Store, *, timeout: float) -> None:
+        self.store = store
+        try:
+            with store.read():
+                self.board = IdleWorkers(store.directory)
+                self.waiters = Waiters(store.directory)
+                self.commits = GroupCommit(store, self.board, timeout=timeout)
+                self._connection = store.connect(synchronous="FULL")
+        except BrokerError:
+            store.close()
+            raise
+        #: For everything but sending. Use it only while `store.lending` is held.
+        self.session = SqliteSession(store, self._connection, self.board, self.waiters)
+        #: Kept, so that a consumer that was never closed still returns its jobs at the end.
+        self._workers: list[SqliteWorkerSession] = []
+        self._waiting: ResultWaiter | None = None
+
+    def is_usable(self) -> bool:
+        """Tell whether this process opened the file, and the file is still at its path."""
+        return self.store.pid == os.getpid() and not self.store.is_replaced
+
+    def is_held(self) -> bool:
+        """Tell whether the calling thread holds a lock that a send may need."""
+        return is_held(self.commits.turn) or is_held(self.store.fair_lock.mutex) or is_held(self.store.lending)
+
+    @contextmanager
+    def connection(self) -> Iterator[sqlite3.Connection]:
+        """Lend the connection for everything but sending, to one thread at a time."""
+        refuse_reentry(self.store.lending)
+        with self.store.lending:
+            yield self._connection
+
+    @contextmanager
+    def snapshot(self) -> Iterator[sqlite3.Connection]:
+        """Lend a connection whose reads all see the file as it is at the first of them."""
+        with self.connection() as connection, self.store.read():
+            connection.execute("BEGIN")
+            try:
+                self.store.in_transaction.add(connection)
+                yield connection
+            finally:
+                self.store.in_transaction.discard(connection)
+                connection.execute("ROLLBACK")
+
+    def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
+        """See `Engine.join`."""
+        worker = SqliteWorkerSession(self.store, self.board, self.waiters, queues)
+        self._workers = [known for known in self._workers if known.is_open] + [worker]
+        return worker
+
+    def waiting(self, prefix: str) -> ResultWaiter:
+        """Return the waiter for the jobs of a namespace. The first call starts its thread."""
+        with self.store.lending:
+            if self._waiting is None:
+                self._waiting = ResultWaiter(self.store, self.waiters, prefix=prefix)
+                close_with(self, self._waiting)
+            return self._waiting
+
+    def _close_store(self) -> None:
+        """Close the store while no other thread enqueues or reads."""
+        with self.commits.turn, self.store.lending:
+            self.store.close()
+
+    def close(self) -> None:
+        """Close everything, the workers first. A forked child only abandons its parent's resources."""
+        if self.store.pid != os.getpid():
+            self.store.abandon()
+            if self._waiting is not None:
+                self._waiting.abandon()
+            return
+        with ExitStack() as stack:  # runs every step, even if one fails
+            stack.callback(self.board.close)
+            stack.callback(self.waiters.close)
+            stack.callback(self._close_store)
+            if self._waiting is not None:
+                stack.callback(self._waiting.close)
+            for worker in self._workers:
+                if worker.is_open:
+                    stack.callback(worker.close)

@@ -1,0 +1,66 @@
+"""The job table on SQLite, in a file or in memory: the driver's faults, and the shortcuts for plain jobs."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable
+from typing import Any, cast
+
+from dibs.brokers.sql.job_table import CLAIMED, INSERT_PLAIN, JobTable, plain_values
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import SCHEMA_VERSION
+from dibs.model.keys import KEYS
+
+#: See `JobTable.faults`.
+FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
+
+#: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
+INSERT_ONE = f"{INSERT_PLAIN} SELECT {plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"  # noqa: S608 -- of constants
+#: A claim in one statement, which is faster for one job and slower for a hundred. It takes no job with keys. It takes
+#: nothing if the schema has changed, or if a due job may have to go first. Newer SQLite would turn an EXISTS for the
+#: version into a join, and then sort all ready jobs.
+CLAIM_ALONE = f"""
+UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
+    SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
+        AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
+        AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
+        AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
+        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2 AND line >= '')
+    ORDER BY priority DESC, seq LIMIT ?3)
+AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
+RETURNING {CLAIMED}
+"""  # noqa: S608
+
+
+class SqliteJobTable(JobTable):
+    """See `JobTable`."""
+
+    faults = FAULTS
+
+    def is_duplicate(self, fault: Exception) -> bool:
+        """See `JobTable.is_duplicate`."""
+        return getattr(fault, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
+
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+        """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
+        driver = cast("sqlite3.Connection", connection)
+        lenient, driver.text_factory = driver.text_factory, str
+        try:
+            return super().read_ready(connection, queue, limit)
+        except sqlite3.OperationalError as error:
+            if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
+                raise
+        finally:
+            driver.text_factory = lenient
+        return super().read_ready(connection, queue, limit)
+
+    def drop_large_bodies(self, connection: Connection, ids: Iterable[str]) -> None:
+        """Delete the bodies without overwriting their pages, which would triple the cost of such a job."""
+        try:
+            connection.execute("PRAGMA secure_delete = FAST")
+            super().drop_large_bodies(connection, ids)
+        finally:
+            connection.execute("PRAGMA secure_delete = ON")
+
+
+JOBS = SqliteJobTable()

@@ -1,0 +1,99 @@
+"""One connection to a database file, as the SQL broker sees it. See `dibs.brokers.sql.engine.Session`."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
+from typing import TypeVar
+
+import msgspec
+
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.workers import Worker
+from dibs.brokers.sqlite import deadlocks, errors, space
+from dibs.brokers.sqlite.job_table import JOBS, SqliteJobTable
+from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
+from dibs.brokers.sqlite.locks import writers
+from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, fifo_path
+from dibs.brokers.sqlite.results import Waiters
+from dibs.brokers.sqlite.store import Store
+from dibs.errors import BrokerError
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.system.fifos import poke
+
+_T = TypeVar("_T")
+_STATUS = msgspec.json.Decoder(WorkerInfo)
+
+
+class SqliteSession(Session):
+    """Used by one thread at a time."""
+
+    def __init__(self, store: Store, connection: sqlite3.Connection, board: IdleWorkers, waiters: Waiters) -> None:
+        self._store = store
+        self._connection = connection
+        self._board = board
+        self._waiters = waiters
+
+    @property
+    def connection(self) -> sqlite3.Connection:
+        """See `Session.connection`."""
+        return self._connection
+
+    @property
+    def jobs(self) -> SqliteJobTable:
+        """See `Session.jobs`."""
+        return JOBS
+
+    def read(self) -> AbstractContextManager[None]:
+        """See `Session.read`."""
+        return errors.translated(self._store.path)
+
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:
+        """See `Store.write`."""
+        return self._store.write(self._connection, size=size, is_enqueue=is_enqueue)
+
+    def notify(self, changes: Changes) -> None:
+        """Write to the FIFOs of the processes that wait for these changes."""
+        for queues, count in changes.wakeups:
+            self._board.wake(queues, count)
+        if changes.ended:
+            self._waiters.wake(event.id for event in changes.ended)
+        for worker in changes.cancelling:
+            poke(fifo_path(self._store.directory, worker), CANCELS)
+
+    def is_alive(self, worker: Worker) -> bool:
+        """Try the worker's lock file."""
+        with examine(self._store.directory, worker) as liveness:
+            return liveness is not Liveness.DEAD
+
+    def read_status(self, worker: Worker) -> WorkerInfo | None:
+        """Read the worker's status file. Return None if it is missing or of another version."""
+        try:
+            return _STATUS.decode(snapshot_path(self._store.directory, worker.id).read_bytes())
+        except (OSError, msgspec.DecodeError):
+            return None
+
+    def check(self) -> None:
+        """See `Store.check`."""
+        self._store.check(self._connection)
+
+    def refuse_deadlock(self, *, is_thorough: bool) -> None:
+        """Search the heap for the calling thread's transaction, if thorough or if this process has the write lock."""
+        if is_thorough or os.getpid() in writers(self._store.path):
+            deadlocks.refuse_deadlock(self._store.path)
+
+    def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
+        """See `space.deleting`."""
+        return space.deleting(self._connection, delete, most)
+
+    def erase_deleted(self) -> None:
+        """Try once to erase deleted jobs from the WAL. If that fails, later writes overwrite them."""
+        with suppress(BrokerError):
+            self._store.erase_log(self._connection)
+
+    def is_uncertain(self, error: BrokerError) -> bool:
+        """See `Session.is_uncertain`."""
+        return errors.is_uncertain(error)

@@ -1,0 +1,153 @@
+"""A worker's connection to a database file, with its lock, its wake-ups and its upkeep.
+
+The connection commits without an fsync. If a power cut undoes a claim or a settle, the job only runs again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from itertools import starmap
+
+import msgspec
+
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sqlite.depths import Depths
+from dibs.brokers.sqlite.errors import DiskFull
+from dibs.brokers.sqlite.job_table import CLAIM_ALONE
+from dibs.brokers.sqlite.liveness import Membership, snapshot_path
+from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
+from dibs.brokers.sqlite.repairs import TagSweeper, repair_gate
+from dibs.brokers.sqlite.results import Waiters
+from dibs.brokers.sqlite.session import SqliteSession
+from dibs.brokers.sqlite.shortage import Shortage
+from dibs.brokers.sqlite.store import Store
+from dibs.brokers.tables.history import Begun
+from dibs.errors import BrokerError
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery, now_ms
+
+#: Seconds that a claim or a settle waits for other writers. The supervisor tries again and loses nothing, but the
+#: wait delays its signals, executors and timers. It is longer than the wait for a fair lock that is stuck.
+_TIMEOUT = 2.0
+#: Seconds between two erasures of finished private jobs from the WAL. Each costs a checkpoint.
+_ERASE_EVERY = 2.0
+
+
+class SqliteWorkerSession(SqliteSession, WorkerSession):
+    """See `WorkerSession`. The names in `queues` include the namespace."""
+
+    def __init__(self, store: Store, board: IdleWorkers, waiters: Waiters, queues: Sequence[str]) -> None:
+        with store.read():
+            connection = store.connect(synchronous="NORMAL")
+        super().__init__(store, connection, board, waiters)
+        self._mask = queue_mask(queues)
+        self._depths = Depths(store)
+        self._shortage = Shortage(store, connection)
+        self._sweeper = TagSweeper(self)
+        self._may_have_strays = False
+        self._has_private_remains = False
+        self._next_erasure = 0.0
+        try:
+            repair_gate(self, queues)
+            self._membership = Membership(store, connection, self, board, queues)
+        except BrokerError:
+            store.disconnect(connection)
+            raise
+        store.limit_waiting(connection, _TIMEOUT)
+        self.id, self._slot = self._membership.id, self._membership.slot
+        self.is_open = True
+
+    def fileno(self) -> int:
+        """See `WorkerSession.fileno`."""
+        return self._membership.fileno()
+
+    def keep_open(self) -> Sequence[int]:
+        """Return the lock, and the FIFO that other workers watch."""
+        return self._membership.keep_open()
+
+    def timeout(self) -> float:
+        """See `WorkerSession.timeout`."""
+        return self._membership.timeout()
+
+    def tend(self) -> bool:
+        """See `WorkerSession.tend`."""
+        self._may_have_strays = self._membership.tend()
+        return self._may_have_strays
+
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Write on the board of idle workers."""
+        if is_idle:
+            self._board.wait(self._slot, self.id, self._mask)
+        else:
+            self._board.clear(self._slot)
+
+    def is_idle(self) -> bool:
+        """See `WorkerSession.is_idle`."""
+        return self._board.is_waiting(self._slot)
+
+    def has_idle_worker(self, queue: str) -> bool:
+        """See `WorkerSession.has_idle_worker`."""
+        return self._board.has_idle_worker(queue)
+
+    def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:
+        """Claim with one call into SQLite. The list is empty if the ordinary claim is needed."""
+        if not self._board.is_woken(self._slot):
+            return None
+        values = receipt, queue, limit, now_ms()
+        try:
+            claimed = self._store.run_alone(self._connection, CLAIM_ALONE, values, size=limit * 256)
+        except DiskFull:
+            return []
+        return rows.to_deliveries(starmap(rows.ClaimedRow, claimed or ()), name, receipt)
+
+    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+        """See `WorkerSession.claim`."""
+        return self._shortage.claim(write, limit)
+
+    def settle(self, write: Callable[[Settled], list[Delivery]], outcomes: Settled) -> list[Delivery]:
+        """See `WorkerSession.settle`."""
+        return self._shortage.settle(write, outcomes)
+
+    def free_space(self, *, is_idle: bool) -> bool:
+        """See `WorkerSession.free_space`."""
+        return self._shortage.is_on and self._shortage.relieve(is_idle=is_idle)
+
+    def erase_deleted(self) -> None:
+        """Leave the erasure to `repair`, which limits its frequency."""
+        self._has_private_remains = True
+
+    def repair(self, held: Collection[Receipt]) -> None:
+        """Catch up with restores and with older versions, and erase finished private jobs from the WAL."""
+        if self._may_have_strays:
+            self._membership.requeue_strays(held)
+        self._sweeper.sweep()
+        if self._has_private_remains and time.monotonic() >= self._next_erasure:
+            self._next_erasure = time.monotonic() + _ERASE_EVERY
+            self._has_private_remains = not self._store.erase_log(self._connection)
+
+    def count_depths(self, minutes: Collection[Begun]) -> None:
+        """Count on another thread."""
+        self._depths.count(minutes)
+
+    def publish_status(self, status: WorkerInfo) -> None:
+        """Write the status to a file beside the database."""
+        path = snapshot_path(self._store.directory, self.id)
+        unfinished = path.with_suffix(".new")
+        with suppress(OSError):  # it is only for display, and the next one follows in a second
+            unfinished.write_bytes(msgspec.json.encode(status))
+            unfinished.replace(path)
+
+    def close(self) -> None:
+        """See `WorkerSession.close`."""
+        self.is_open = False
+        self._depths.close()
+        try:
+            self._membership.leave()
+            if self._has_private_remains:
+                super().erase_deleted()
+        finally:
+            self._store.disconnect(self._connection)
