@@ -190,13 +190,15 @@ def test_during_an_alarm_all_is_told_but_who_is_at_work(rabbit_shell: Shell, rab
     with Worker("-p", "1", directory=shell.directory / "log", env=shell.env, cwd=shell.directory) as worker:
         worker.wait_ready()
         with rabbit_node.alarm():
-            status = shell.ok("status", "--check", "--json").json()
+            checked = shell.dibs("status", "--check", "--json")
             queues = shell.ok("queues", "--json").json()
             jobs = shell.ok("jobs", "--json")
             seen = shell.ok("top").out
             refused = shell.refused("workers", code=1)
 
-    assert (status["ok"], status["workers"]) == (True, None)
+    status = checked.json()
+    assert (checked.code, status["ok"]) == (1, False)  # no job can be stored
+    assert (status["workers"], status["running"], status["without_consumers"]) == (None, None, [])
     assert {info["name"] for info in queues} == {"default", "fragile", "plain"}
     assert [info["id"] for info in jobs.json()["jobs"]] == [job_id]
     assert "low on memory" in jobs.err
