@@ -157,7 +157,7 @@ def test_what_can_not_be_asked_for_is_told_and_the_rest_looked_at() -> None:
 
     looked = gather(Broken(), [], tasks=None, version="1")  # type: ignore[arg-type]  # as far as it is asked
 
-    assert looked.troubles == ["others have it", *["still"] * 4]
+    assert looked.troubles == ["still", "others have it", *["still"] * 3]  # the workers are asked first
     assert names(looked) == ["unreadable"] * 5
 
 

@@ -17,7 +17,7 @@ from tests.crash.test_gate_rabbitmq import limited
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
-from tests.tools.doctor.test_findings import NOW, a_job, a_queue
+from tests.tools.test_doctor import NOW, a_job, a_queue
 
 pytestmark = pytest.mark.releases
 
