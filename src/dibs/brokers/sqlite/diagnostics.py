@@ -16,10 +16,11 @@ from pathlib import Path
 
 import msgspec
 
-from dibs.brokers.sqlite import counts, migration
+from dibs.brokers.sql.workers import Worker, read_all, receipts_of
+from dibs.brokers.sqlite import migration
 from dibs.brokers.sqlite.errors import is_corrupt, translate
 from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, is_shared
-from dibs.brokers.sqlite.liveness import HELD, Liveness, Worker, examine, lock_path, receipts_of
+from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
@@ -174,7 +175,7 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
     found["schema"] = version = read_version(connection)
     if version == SCHEMA_VERSION:
         (found["strange_rows"],) = connection.execute(_STRANGE).fetchone()
-        workers = [Worker(*row) for row in connection.execute(counts.WORKERS).fetchall()]
+        workers = read_all(connection)
         found["workers"] = [_describe_worker(connection, directory, worker) for worker in workers]
     return found
 

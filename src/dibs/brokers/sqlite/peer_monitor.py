@@ -12,9 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from dibs.brokers.sqlite.notifier import CANCELS, MEMBERS, fifo_path
-from dibs.system.fifos import REPORTS_DEATHS, FifoWatch
-
-HAS_EPOLL = REPORTS_DEATHS
+from dibs.system.fifos import FifoWatch
 
 
 class News(NamedTuple):
