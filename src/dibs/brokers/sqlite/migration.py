@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.tables import schema
+from dibs.system.files import create_private
 
 #: The versions that can be brought to this one's.
 OLDER = (1, 2)
@@ -91,7 +92,7 @@ def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
     unfinished = copy.with_name(f"{copy.name}.part")
     unfinished.unlink(missing_ok=True)
     # Made first, with the database's own mode: SQLite takes an empty file, and would make one that all may read.
-    descriptor = os.open(unfinished, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    descriptor = create_private(unfinished)
     try:
         reader.execute(_COPY, (str(unfinished),))
         os.fsync(descriptor)

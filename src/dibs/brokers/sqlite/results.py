@@ -7,7 +7,6 @@ is a hint: whoever waits also looks by itself, once a second.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import threading
 import time
@@ -17,13 +16,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.forking import NO_FORK
-from dibs.brokers.sqlite.notifier import map_file, mask_of, poke
-from dibs.brokers.sqlite.permissions import open_fifo
+from dibs.brokers.sqlite.notifier import map_file, mask_of
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.tables import queries
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.readable import is_readable
+from dibs.system.fifos import open_fifo, poke
+from dibs.system.locks import try_lock
+from dibs.system.polling import open_pipe
 
 #: Words on the board. A process beyond them is not woken but looks more often.
 SLOTS = 256
@@ -226,11 +227,8 @@ def _take_slot(directory: Path) -> tuple[int | None, int, int]:
             descriptor = open_fifo(fifo_path(directory, slot))
         except PermissionError:  # another user's
             continue
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(descriptor)
-            continue
-        return slot, descriptor, descriptor
-    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        if try_lock(descriptor):
+            return slot, descriptor, descriptor
+        os.close(descriptor)
+    reading, writing = open_pipe()
     return None, reading, writing

@@ -18,6 +18,7 @@ from dibs.brokers.sqlite.checkpoints import wal_bytes
 from dibs.brokers.sqlite.errors import DiskFull, full
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.room import LEAST_BYTES, Room
+from dibs.system.files import NO_FOLLOW, allocate, disk_space
 
 _LOG = logging.getLogger("dibs.sqlite")
 _T = TypeVar("_T")
@@ -52,17 +53,17 @@ class Space:
     def measure(self, connection: sqlite3.Connection) -> Room | None:
         """Return the room; None if it is unknown. The next write then reports any fault."""
         try:
-            disk = os.statvfs(self._path.parent)
+            disk = disk_space(self._path.parent)
             size, unused = _read_pages(connection)
             stored = self._path.stat().st_size
         except (OSError, sqlite3.Error):
             return None
-        if not disk.f_blocks:  # it has no limit, as ramfs
+        if not disk.total_bytes:  # it has no limit, as ramfs
             self._allowance = size
             return None
         self.room = room = Room(
-            total=disk.f_blocks * disk.f_frsize,
-            free=disk.f_bavail * disk.f_frsize,
+            total=disk.total_bytes,
+            free=disk.free_bytes,
             size=size,
             unused=unused,
             pending=max(0, size - stored),
@@ -99,11 +100,11 @@ class Space:
             raise full(self._path)
         is_tight = growth > 0 and room.is_low
         with ExitStack() as stack:
-            if is_tight and hasattr(os, "posix_fallocate"):
+            if is_tight:
                 import tempfile  # noqa: PLC0415 -- slow to import, and rarely needed
 
                 held = stack.enter_context(tempfile.TemporaryFile(dir=self._path.parent))
-                os.posix_fallocate(held.fileno(), 0, room.pending + growth)
+                allocate(held.fileno(), room.pending + growth)
             connection.execute("COMMIT")
         return is_tight
 
@@ -118,8 +119,8 @@ class Space:
     def make_way(self) -> None:
         """Release the space that opening the database needs, if the disk is full."""
         with suppress(OSError):
-            disk = os.statvfs(self._path.parent)
-            if disk.f_bavail * disk.f_frsize < LEAST_BYTES and not Path(f"{self._path}-shm").exists():
+            disk = disk_space(self._path.parent)
+            if disk.free_bytes < LEAST_BYTES and not Path(f"{self._path}-shm").exists():
                 self._resize_ballast(max(0, self._ballast_bytes() - LEAST_BYTES // 2))
 
     def _ballast_bytes(self) -> int:
@@ -130,15 +131,15 @@ class Space:
 
     def _resize_ballast(self, size: int) -> None:
         with suppress(OSError):  # dibs works without it, until another program fills the disk
-            descriptor = open_file(self._ballast, flags=os.O_NOFOLLOW)
+            descriptor = open_file(self._ballast, flags=NO_FOLLOW)
             try:
                 found = os.fstat(descriptor)
                 if found.st_nlink > 1:  # it may be a link to any file, which root must not truncate
                     self._ballast.unlink()
                 elif size <= found.st_size:
                     os.ftruncate(descriptor, size)
-                elif hasattr(os, "posix_fallocate"):
-                    os.posix_fallocate(descriptor, 0, size)
+                else:
+                    allocate(descriptor, size)
             finally:
                 os.close(descriptor)
 
