@@ -1,8 +1,8 @@
-"""Copying the WAL into the database, once this process has written much into it.
+"""Copies the WAL into the database after this process has written enough to it.
 
-Before 3.51.3 a checkpoint that overlaps with another connection's commit can corrupt the WAL
-(https://sqlite.org/wal.html#walresetbug), so SQLite is to make none by itself. Here the write lock is held meanwhile:
-nobody's commit can overlap, be it a process that passed over the line or another program.
+Before SQLite 3.51.3, a checkpoint that overlaps with another connection's commit can corrupt the WAL
+(https://sqlite.org/wal.html#walresetbug). Automatic checkpoints are therefore off. This module holds the write lock
+during a checkpoint, so no commit overlaps, even from a process that skipped the fair lock or from another program.
 """
 
 from __future__ import annotations
@@ -19,47 +19,47 @@ from dibs.brokers.sqlite.transactions import roll_back, take_write_lock
 #: database file; reading slows down as the WAL grows.
 _PAGES = 1000
 _PAGE_BYTES = 4096
-#: What is left of the WAL's file when it is written anew: one large commit must not keep the disk for ever. Two busy
-#: processes need so much again and again.
+#: The size to which the WAL's file is truncated when it restarts, so that one large commit does not occupy the disk
+#: for ever. Two busy processes regularly need this much.
 WAL_BYTES = 2 * _PAGES * _PAGE_BYTES
 _CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
 
 
 class Checkpoints:
-    """Those of one process. Shared by its threads."""
+    """The checkpoints of one process. Thread-safe."""
 
     def __init__(self, gate: sqlite3.Connection, files: Files, path: Path) -> None:
         """Begin to count.
 
         Args:
-            gate: takes the write lock, and waits for nobody.
-            files: is asked whether the WAL is still the one that all others write to.
+            gate: takes the write lock, and never waits for it.
+            files: tells whether the WAL is still the one that all other processes write to.
             path: of the database.
         """
         self._gate = gate
         self._files = files
         self._mutex = threading.Lock()
-        # From the start, so that processes too short-lived to fill the WAL still come to empty it.
+        # It starts at the WAL's size, so that short-lived processes also empty the WAL.
         self._written = wal_bytes(path) // _PAGE_BYTES
 
     def count(self, connection: sqlite3.Connection, size: int) -> None:
-        """Count what was written on a connection, `size` bytes, and make a checkpoint on it if one is due.
+        """Count a commit of `size` bytes, and make a checkpoint on its connection if one is due.
 
-        By estimate: a commit touches a few pages of each index besides its rows.
+        The count is an estimate: a commit touches a few pages of each index besides its rows.
         """
         self._written += 4 + size // _PAGE_BYTES
         if self._written >= _PAGES:
             self._written = 0
-            with suppress(sqlite3.Error):  # the jobs are stored; the next one does this one's work
+            with suppress(sqlite3.Error):  # the jobs are stored; the next checkpoint copies them
                 self.make(connection)
 
     def make(self, connection: sqlite3.Connection) -> None:
-        """Copy what the WAL has, unless it is not the one that belongs to the database.
+        """Copy the WAL into the database, if it still belongs to that database.
 
-        Where another database has come to stand at the path, a backup say, the WAL is removed from there then.
+        If another database, such as a backup, has replaced the file, the WAL is then removed from beside it.
 
         Raises:
-            sqlite3.Error: another connection has the write lock; or what is wrong with the disk.
+            sqlite3.Error: another connection has the write lock, or the disk failed.
         """
         with self._mutex:
             try:
@@ -71,14 +71,14 @@ class Checkpoints:
                     cursor.fetchone()
                 elif self._files.has_successor():
                     _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
-                    if copied == pages:  # so nothing is lost of the old one, wherever it is now
+                    if copied == pages:  # so the old database is complete, wherever it is now
                         self._files.step_aside()
             finally:
                 roll_back(self._gate)
 
 
 def wal_bytes(path: Path) -> int:
-    """Return how long the WAL of the database at `path` is."""
+    """Return the size of the WAL of the database at `path`."""
     try:
         return path.with_name(path.name + "-wal").stat().st_size
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""How many jobs wait, for the statistics: counted once a minute and queue, on a thread of its own.
+"""Counts the waiting jobs for the statistics, once per minute and queue.
 
-A million take a tenth of a second. Nobody is to wait for that: not the jobs, and not whoever writes meanwhile. So it
-is done bit by bit, with pauses.
+A million jobs take a tenth of a second. A separate thread therefore counts them in slices, with pauses, so that
+neither jobs nor writers are delayed.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
 from dibs.errors import BrokerError
 
-#: Seconds that it waits for other writers: whoever closes the consumer waits for it.
+#: Seconds that the thread waits for other writers. Closing the consumer waits for the thread.
 _TIMEOUT = 0.5
-#: Seconds between two looks, each of which takes one or two milliseconds.
+#: Seconds between two reads, each of which takes one or two milliseconds.
 _PAUSE = 0.02
-#: So many jobs are counted with one look.
+#: The jobs that one read counts.
 _SLICE = 10_000
-#: Beyond all priorities and places, as SQLite's integers go.
+#: SQLite's largest and smallest integer, which are beyond every priority and `seq`.
 _MOST, _LEAST = 2**63 - 1, -(2**63)
 
-# Both are served by dibs_ready, the other one by dibs_delayed.
+# The first two are served by dibs_ready, the third by dibs_delayed.
 _NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = :queue AND priority < :priority"
 _COUNT_SLICE = """
 SELECT count(*), max(seq) FROM (
@@ -36,7 +36,7 @@ _COUNT_DELAYED = "SELECT count(*) FROM dibs_jobs WHERE state = 1 AND queue = :qu
 
 
 class Depths:
-    """The counting of one consumer, which calls from one thread."""
+    """Counts for one consumer. Called by one thread."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -44,15 +44,15 @@ class Depths:
         self._is_closing = threading.Event()
 
     def count(self, begun: Collection[Begun]) -> None:
-        """Have these counted, unless that is still being done: whoever asks tells of them again until it is."""
+        """Start counting, unless a count is running. Each settle names a minute again until it is counted."""
         if self._thread is None or not self._thread.is_alive():
             thread = threading.Thread(target=self._count, args=(begun,), name="dibs-depths", daemon=True)
-            with suppress(RuntimeError):  # no thread is to be had: a gap in a chart
+            with suppress(RuntimeError):  # no thread is available, which leaves a gap in a chart
                 thread.start()
                 self._thread = thread
 
     def close(self) -> None:
-        """Give up what is being counted."""
+        """Abandon the running count."""
         self._is_closing.set()
         if self._thread is not None:
             self._thread.join()
@@ -72,10 +72,10 @@ class Depths:
             finally:
                 self._store.disconnect(connection)
         except BrokerError:
-            return  # a gap in a chart; what is wrong with the file its owner hears with his next call
+            return  # a gap in a chart; the consumer's next call reports the fault
 
     def _neglected(self, connection: sqlite3.Connection, begun: Collection[Begun]) -> dict[Begun, int]:
-        """Count the jobs of the queues in which nothing ends: there they pile up."""
+        """Count the jobs of the queues in which no job ends, because jobs pile up there."""
         minute = max(each.minute for each in begun)
         others = {Begun(minute, queue) for queue in history.uncounted(connection, minute)}.difference(begun)
         counted = {each: self._sum(count_waiting(connection, each.queue)) for each in others}
@@ -91,7 +91,7 @@ class Depths:
 
 
 def count_waiting(connection: sqlite3.Connection, queue: str) -> Iterator[int]:
-    """Yield how many jobs wait in a queue, first those that are delayed, then of the others some at a time."""
+    """Yield partial counts of a queue's waiting jobs: first the delayed ones, then the ready ones in slices."""
     yield connection.execute(_COUNT_DELAYED, {"queue": queue}).fetchone()[0]
     wanted = {"queue": queue, "priority": _MOST, "seq": _LEAST, "limit": _SLICE}
     while (priority := connection.execute(_NEXT_PRIORITY, wanted).fetchone()[0]) is not None:

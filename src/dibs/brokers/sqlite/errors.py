@@ -1,4 +1,4 @@
-"""What SQLite and the operating system say, as dibs' errors. The one place where `sqlite3.Error` is read."""
+"""Translates the errors of SQLite and the operating system into dibs' errors."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ _TEXTS = {
 #: The codes that a missing permission can cause.
 _DENIED = {sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM, sqlite3.SQLITE_CANTOPEN}
 
-#: What goes wrong behind the commit's last write: it may be found there after a crash, or by nobody.
+#: Faults after a commit's last write. The commit may or may not be visible after a crash.
 _BEHIND_THE_COMMIT = {sqlite3.SQLITE_IOERR_FSYNC, sqlite3.SQLITE_IOERR_SHMMAP, sqlite3.SQLITE_IOERR_SHMSIZE}
 
 
 class Busy(Exception):
-    """The write lock was not to be had in time. Inside this package only; it leaves as `BrokerBusy`."""
+    """The wait for the write lock timed out. It leaves this package as `BrokerBusy`."""
 
 
 class DiskFull(StoreUnusable):
@@ -56,7 +56,7 @@ class DiskFull(StoreUnusable):
 
 @contextmanager
 def translated(path: Path) -> Iterator[None]:
-    """Turn what the driver raises inside into dibs' errors, named in `dibs.errors`."""
+    """Translate the driver's errors inside the block into those of `dibs.errors`."""
     try:
         yield
     except (sqlite3.Error, OSError) as error:
@@ -72,7 +72,7 @@ def full(path: Path) -> DiskFull:
 
 
 def replaced(path: Path) -> StoreGone:
-    """Return what says that another file has come to stand at `path`, or none."""
+    """Return the error for a file that was removed or replaced."""
     return StoreGone(
         f"{path} was removed or replaced while it was open: nothing was stored. Producers open the new "
         "file on their next call; restart the workers."
@@ -80,7 +80,7 @@ def replaced(path: Path) -> StoreGone:
 
 
 def torn(path: Path, changed: str) -> StoreGone:
-    """Return what says that a file beside the database is not the one that it was opened with."""
+    """Return the error for a -wal or -shm file that was removed or replaced."""
     return StoreGone(
         f"{changed} was removed or replaced while {path} was open: nothing was stored. Restart this program and "
         "every other one that had the database open. If nobody removed the file, SQLite did, because this program "
@@ -100,7 +100,7 @@ def is_corrupt(error: sqlite3.Error) -> bool:
 
 
 def is_uncertain(error: BrokerError) -> bool:
-    """Tell whether what was to be committed may be stored all the same."""
+    """Tell whether a commit that failed with this error may still be stored."""
     return getattr(error.__cause__, "sqlite_errorcode", 0) in _BEHIND_THE_COMMIT
 
 

@@ -1,10 +1,9 @@
-"""From versions 1 and 2 of the tables to version 3.
+"""Migrates the tables from versions 1 and 2 to version 3.
 
-What done jobs leave behind has no place in version 1, and in both large bodies stand in the rows of their jobs: those
-that do are left there.
+Version 1 has no place for finished jobs. Both versions store large bodies in the jobs' rows, and those stay there.
 
-Everything happens in the caller's write transaction, so that others see the old tables or the new ones, and a crash
-leaves the old ones. A copy of the file as it was is made first.
+The file is copied first. The migration runs in the caller's write transaction, so other processes see either the old
+tables or the new ones, and a crash leaves the old ones.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ from pathlib import Path
 from dibs.brokers.tables import schema
 from dibs.system.files import create_private
 
-#: The versions that can be brought to this one's.
+#: The versions that can be migrated.
 OLDER = (1, 2)
 
 _COPY = "VACUUM INTO ?"
-#: By version: what makes room for the new tables.
+#: By version: the statements that make room for the new tables.
 _MOVE_AWAY = {
     1: (
         "DROP INDEX dibs_ready",
@@ -34,7 +33,7 @@ _MOVE_AWAY = {
     ),
     2: (),
 }
-#: By version: what fills them. A job of version 1 is kept for a day when it is done, as one that says nothing else.
+#: By version: the statements that fill them. A job of version 1 gets the default `keep` of a day.
 _BRING = {
     1: (
         "INSERT INTO dibs_queues (name) SELECT name FROM dibs_queues_1",
@@ -55,13 +54,13 @@ _BRING = {
 
 
 def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Path, version: int) -> None:
-    """Bring the tables to this version.
+    """Migrate the tables to the current version.
 
     Args:
         connection: in a write transaction.
-        reader: another one to the same file, which sees it as it was.
-        path: of the file. The copy stands beside it, its name ending in `.v1` or `.v2`.
-        version: the tables', one of OLDER.
+        reader: another connection, which sees the file as it was.
+        path: of the file. The copy is stored beside it, with the suffix `.v1` or `.v2`.
+        version: of the tables; one of `OLDER`.
     """
     _keep_copy(reader, copy_of(path, version))
     for statement in _MOVE_AWAY[version]:
@@ -76,22 +75,22 @@ def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Pa
 
 
 def _is_new(statement: str, version: int) -> bool:
-    """Tell whether a statement makes what a file of that version has not, or not in this form."""
+    """Tell whether a statement creates something that a file of that version lacks, or has in another form."""
     if version == 1:  # the workers of the old version stay in their table until their locks are free
         return "CREATE TABLE dibs_workers" not in statement
     return "CREATE TABLE dibs_bodies" in statement
 
 
 def copy_of(path: Path, version: int) -> Path:
-    """Return where the file is to be found as it was in that version."""
+    """Return the path of the copy that was made before the migration from that version."""
     return path.with_name(f"{path.name}.v{version}")
 
 
 def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
-    """Make a copy of the database under that name, whole and on the disk, or none."""
+    """Copy the database to that path, atomically and durably."""
     unfinished = copy.with_name(f"{copy.name}.part")
     unfinished.unlink(missing_ok=True)
-    # Made first, with the database's own mode: SQLite takes an empty file, and would make one that all may read.
+    # Created first, with the database's own mode. SQLite accepts an empty file; its own is world-readable.
     descriptor = create_private(unfinished)
     try:
         reader.execute(_COPY, (str(unfinished),))

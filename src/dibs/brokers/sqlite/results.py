@@ -1,8 +1,8 @@
-"""Waiting for jobs to end: a board on which the processes that wait have a word each, a FIFO each, a thread each.
+"""Wakes the callers that wait for jobs to end.
 
-A process writes a mask of the ids that it waits for; who settles looks at the board after its commit and writes a
-byte into the FIFOs of those that may mean his jobs. While nobody waits that is one look at mapped memory. All of it
-is a hint: whoever waits also looks by itself, once a second.
+Each waiting process has a FIFO, a thread, and a word on a shared board, which is a mask of the awaited ids. After a
+commit that ends jobs, the writer writes a byte to each FIFO whose mask matches. While no process waits, that costs
+one read of mapped memory. A wake-up is only a hint: a waiting process also checks once a second.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ from dibs.system.fifos import open_fifo, poke
 from dibs.system.locks import try_lock
 from dibs.system.polling import open_pipe
 
-#: Words on the board. A process beyond them is not woken but looks more often.
+#: The words on the board. A process without one is not woken, and checks more often.
 SLOTS = 256
 _BYTES = SLOTS * 8
 _NOBODY = bytes(_BYTES)
 
-#: Seconds between looks without being woken: with a word on the board, and without.
+#: Seconds between two checks without a wake-up: with a word on the board, and without one.
 _LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5
-#: Seconds between looks that find nothing, at the most: where others' jobs share bits with those that are waited for
-#: there is no end of wake-ups, and looking shall not take more than half of a thread's time.
+#: The longest rest after a check that finds nothing, in seconds. Other jobs may share bits with the awaited ones and
+#: cause constant wake-ups. The checks must then take at most half of the thread's time.
 _LONGEST_REST = 0.005
 
 _FORGOTTEN = Ending(status="forgotten")
 
 
 class Waiters:
-    """The board of all processes that wait, mapped into this one."""
+    """The board of all waiting processes, mapped into this one."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -49,27 +49,27 @@ class Waiters:
         self._words = memoryview(self._map).cast("Q")
 
     def write(self, slot: int, mask: int) -> None:
-        """Write that the process of this slot waits for jobs of this mask; 0: for none."""
+        """Record the mask of the jobs that this slot's process waits for. 0 means none."""
         self._words[slot] = mask
 
     def wake(self, ids: Iterable[str]) -> None:
-        """Wake all processes that may wait for one of these jobs, as those have ended."""
+        """Wake each process that may be waiting for one of these ended jobs."""
         if self._map[:] == _NOBODY:
             return
         mask = mask_of(ids)
         for slot, word in enumerate(self._words.tolist()):
             if word & mask:
-                self._words[slot] = 0  # until it has looked: a thousand settles wake it once
+                self._words[slot] = 0  # until it has checked, so that a thousand settles wake it once
                 poke(fifo_path(self._directory, slot), b"e")
 
     def close(self) -> None:
-        """Let go of the map."""
+        """Unmap the board."""
         self._words.release()
         self._map.close()
 
 
 class ResultWaiter:
-    """What this process waits for. Shared by its threads; a forked child must make its own."""
+    """Resolves the futures of one process. Thread-safe; a forked child must create its own."""
 
     def __init__(self, store: Store, waiters: Waiters, *, prefix: str) -> None:
         self._store = store
@@ -87,13 +87,13 @@ class ResultWaiter:
             try:
                 self._slot, *self._descriptors = _take_slot(store.directory)
                 self._thread.start()
-            except BaseException:  # no more descriptors or threads are to be had
+            except BaseException:  # no descriptor or thread is available
                 self.abandon()
                 store.disconnect(self._connection)
                 raise
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
-        """Return a future of how the job ends. See `Ledger.watch`."""
+        """Return a future of the job's end. See `Ledger.watch`."""
         future: Future[Ending | None] = Future()
         with self._lock:
             if self._is_closed:
@@ -101,16 +101,16 @@ class ResultWaiter:
             is_first = not self._futures
             self._futures.setdefault(id, []).append(future)
             self._mask |= mask_of([id])
-            self._write()  # before the look: who settles behind it wakes this process
+            self._write()  # before the check, so that any later settle wakes this process
         future.add_done_callback(lambda _: self._drop(id, future))
         self._look([id], missing=_FORGOTTEN if is_ours else None)
         if is_first:
             with self._lock:
-                self._poke()  # it has slept without an end
+                self._poke()  # the thread was sleeping without a timeout
         return future
 
     def close(self) -> None:
-        """Wait no more. What is still waited for gets an error."""
+        """Stop waiting. Pending futures get an error."""
         with self._lock:
             if self._is_closed:
                 return
@@ -125,12 +125,12 @@ class ResultWaiter:
         self._fail(BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job."))
 
     def abandon(self) -> None:
-        """Close the files. In a forked child nothing else is touched: the word and the slot are its parent's."""
+        """Close the files. A forked child does nothing else, because the word and the slot are its parent's."""
         for descriptor in set(self._descriptors):
             os.close(descriptor)
 
     def _run(self) -> None:
-        """Look whenever this process is woken, and now and then."""
+        """Check the jobs after each wake-up, and periodically."""
         reading = self._descriptors[0]
         while True:
             with self._lock:
@@ -143,7 +143,7 @@ class ResultWaiter:
                 with suppress(BlockingIOError):
                     os.read(reading, 65536)
             with self._lock:
-                ids = self._renew_mask()  # before the look, too
+                ids = self._renew_mask()  # also before the check
             begun = time.monotonic()
             if not ids:
                 continue
@@ -154,15 +154,15 @@ class ResultWaiter:
                 time.sleep(min(time.monotonic() - begun, _LONGEST_REST))
 
     def _look(self, ids: Collection[str], *, missing: Ending | None, is_checked: bool = False) -> int:
-        """Tell those who wait for one of these jobs what became of it, if it is over. Returns how many are.
+        """Resolve the futures of the jobs among these that have ended, and return the number of those jobs.
 
         Args:
             ids: of the jobs.
-            missing: what is told of one that is not there.
-            is_checked: see that the file is still the one that was opened.
+            missing: the result for a job that does not exist.
+            is_checked: verify that the file is still the one that was opened.
         """
         try:
-            with NO_FORK, self._store.read():  # else the child had SQLite's own locks taken, and would wait for ever
+            with NO_FORK, self._store.read():  # a child forked meanwhile would wait for SQLite's mutexes for ever
                 if is_checked:
                     self._store.check(self._connection)
                 ended = queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
@@ -195,7 +195,7 @@ class ResultWaiter:
                     del self._futures[job_id]
 
     def _renew_mask(self) -> list[str]:
-        """Write what is waited for now; return it."""
+        """Write the mask of the awaited jobs, and return their ids."""
         ids = list(self._futures)
         self._mask = mask_of(ids)
         self._write()
@@ -206,21 +206,21 @@ class ResultWaiter:
             self._waiters.write(self._slot, self._mask)
 
     def _poke(self) -> None:
-        """Wake the thread. With the lock: once this is closed, its descriptor may be another file's."""
+        """Wake the thread. The caller holds the lock, because a closed descriptor may be another file's."""
         if not self._is_closed:
             with suppress(BlockingIOError):  # full: it wakes up anyway
                 os.write(self._descriptors[-1], b"s")
 
 
 def fifo_path(directory: Path, slot: int) -> Path:
-    """Return where the FIFO of that slot is. It is never removed: two could own the slot by two files."""
+    """Return the path of a slot's FIFO. It is never removed, because two files would allow two owners."""
     return directory / f"waiting.{slot}"
 
 
 def _take_slot(directory: Path) -> tuple[int | None, int, int]:
-    """Take the first slot that is free: its FIFO is locked by whoever has it. Return it, and where to read and write.
+    """Lock the FIFO of the first free slot. Return the slot, and the descriptors for reading and writing.
 
-    Where none is free there is a pipe instead, for this process alone.
+    If no slot is free, return None and a private pipe.
     """
     for slot in range(SLOTS):
         try:

@@ -22,7 +22,7 @@ _LOG = logging.getLogger("dibs.sqlite")
 
 #: Jobs or runs that one transaction deletes.
 _AT_ONCE = 100
-#: A busy worker keeps a result for so many ms if it can, because a caller may be about to read it.
+#: A busy worker keeps a result for this many ms if it can, because a caller may be about to read it.
 _FRESH_MS = 60_000
 #: Seconds between two searches that find only such results, and so read all of them.
 _SEARCH_EVERY = 1.0

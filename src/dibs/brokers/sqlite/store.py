@@ -1,7 +1,7 @@
-"""The database file, as one process has it open: connections, write transactions, checkpoints.
+"""The database file as one process has it open: connections, write transactions and checkpoints.
 
-Promises that a write transaction stands in line, is rolled back whatever happens, and runs only on a schema that
-this version knows; that the driver's errors leave as dibs' own. Knows nothing of jobs.
+A write transaction waits for its turn, is rolled back on any error, and runs only on a schema that this version
+knows. The driver's errors leave as dibs' errors. This module knows nothing about jobs.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE
 
 
 class Store:
-    """One database file, opened. Shared by the threads of one process; a forked child must make its own."""
+    """One open database file. Thread-safe; a forked child must create its own."""
 
     def __init__(self, path: Path, *, timeout: float, may_create: bool, may_share: bool, is_checked: bool) -> None:
-        """Open the file, and make it or its tables where that is allowed.
+        """Open the file, and create it or its tables if that is allowed.
 
         Args:
-            path: of the database; symbolic links are resolved, as the files beside it must be found by all.
+            path: of the database; symbolic links are resolved, so that all processes find the same files beside it.
             timeout: seconds that a write may wait for others.
-            may_create: make the file, should it not exist.
-            may_share: make the tables, should the file have other tables and none of dibs'.
+            may_create: create the file if it is missing.
+            may_share: create the tables in a file that has only other programs' tables.
             is_checked: refuse network file systems, and a file that is mounted by itself.
 
         Raises:
@@ -60,11 +60,11 @@ class Store:
         self.path = Path(os.path.realpath(path))
         self.directory = self.path.with_name(self.path.name + "-run")
         self._timeout = timeout
-        #: Each with the seconds that a write on it waits for others.
+        #: Each connection, with the seconds that a write on it waits for other writers.
         self._connections: dict[sqlite3.Connection, float] = {}
-        #: Those on which SQLite itself waits for nobody: see `run_alone`.
+        #: The connections on which SQLite itself never waits. See `run_alone`.
         self._hasty: set[sqlite3.Connection] = set()
-        #: Another file has come to stand at `path`, or none: this one leads to jobs that nobody will find.
+        #: The file was removed or replaced, so no worker would find a job that is stored in it.
         self.is_replaced = False
         #: The connections that have begun a transaction.
         self.in_transaction: set[sqlite3.Connection] = set()
@@ -92,7 +92,7 @@ class Store:
         self.lending = threading.RLock()  # held by the thread that has the connection which all share
         forking.register(self, self.path, (self.lending, self.fair_lock.mutex))
         weakref.finalize(self, _spare, self._connections, self._files)
-        # Not when Python ends: exit handlers may still hand jobs over.
+        # Not when Python ends: exit handlers may still enqueue jobs.
         weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
 
     def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
@@ -111,7 +111,7 @@ class Store:
         connection.close()
 
     def limit_waiting(self, connection: sqlite3.Connection, seconds: float) -> None:
-        """Let a write on this connection wait so long for others at the most; never longer than `timeout`."""
+        """Limit how long a write on this connection waits for other writers. `timeout` remains the maximum."""
         self._connections[connection] = seconds = min(seconds, self._timeout)
         connection.execute(f"PRAGMA busy_timeout = {int(seconds * 1000)}")
 
@@ -121,12 +121,12 @@ class Store:
         """Run a write transaction: committed at the end of the block, rolled back if anything is raised.
 
         Args:
-            connection: one of this store's, in no other thread's hands.
+            connection: one of this store's that no other thread uses.
             size: about how many bytes are written, to know when a checkpoint is due.
             is_enqueue: it stores new jobs, which must not use the disk's reserve.
 
         Raises:
-            BrokerBusy: others held the write lock all the time; names them where the system can tell.
+            BrokerBusy: the wait for the write lock timed out. It names the holders if the system knows them.
             StoreUnusable: the file or its disk; `StoreGone` if it is not the one that was opened any more.
         """
         room = self._make_room(connection, size, is_enqueue=is_enqueue) if self.space.is_due(size) else None
@@ -136,11 +136,11 @@ class Store:
     def _transaction(self, connection: sqlite3.Connection, size: int, room: Room | None = None) -> Iterator[None]:
         timeout = self._timeout_of(connection)
         deadline = time.monotonic() + timeout
-        try:  # one context manager for all of it: a hand-over of one job feels each
+        try:  # one context manager for everything, because each one slows a single enqueue
             self.fair_lock.enter(deadline, self.path if connection in self._hasty else None)
             try:
                 try:
-                    # Inside, as an interrupt that came while others had the lock is raised when it is had.
+                    # Inside the `try`, because an interrupt during the wait is raised once the lock is taken.
                     begin(connection, deadline, timeout, is_hasty=connection in self._hasty)
                     self.in_transaction.add(connection)
                     self._check_files()
@@ -165,18 +165,18 @@ class Store:
     ) -> list[Any] | None:
         """Run one statement in a write transaction of its own: one call into SQLite, where `write` makes four.
 
-        Returns what the statement returns; None, with nothing done, where that is for `write` to do: another program
-        has the write lock and the connection is a hasty one, an earlier transaction is still open, or the disk's
-        space must be measured.
+        Returns the statement's rows. Does nothing and returns None if `write` is needed: another program has the
+        write lock and the connection is hasty, an earlier transaction is still open, or the disk's space must be
+        measured.
 
         Args:
-            connection: one of this store's, in no other thread's hands.
-            statement: does and returns nothing where `dibs_meta` has another version than this one's.
+            connection: one of this store's that no other thread uses.
+            statement: must do and return nothing if `dibs_meta` has another schema version.
             values: its parameters.
             size: about how many bytes are written.
 
         Raises:
-            FAULTS: what is wrong with the values, as the driver says it.
+            FAULTS: the driver's error for an invalid value.
             BrokerBusy, StoreUnusable: see `write`.
         """
         timeout = self._timeout_of(connection)
@@ -189,7 +189,7 @@ class Store:
                 cursor = connection.execute(statement, values)
                 returned = cursor.fetchall()
                 if connection not in self._hasty:
-                    self._check_files()  # who was waited for may have replaced them
+                    self._check_files()  # the previous writer may have replaced them
                 if cursor.rowcount < 1:
                     self.check_version(connection)
                 self._checkpoints.count(connection, size)
@@ -205,7 +205,7 @@ class Store:
         return returned
 
     def sync(self, connection: sqlite3.Connection) -> None:
-        """Return when all is on the disk that was committed on connections with `synchronous = NORMAL`.
+        """Return when all commits of connections with `synchronous = NORMAL` are on the disk.
 
         Raises:
             OSError, BrokerError: the disk failed.
@@ -213,11 +213,11 @@ class Store:
         try:
             self._files.sync()
         except OSError:
-            with self._transaction(connection, 0):  # nobody else writes meanwhile
+            with self._transaction(connection, 0):  # keeps other writers out
                 self._files.write_again()
 
     def erase_log(self, connection: sqlite3.Connection) -> bool:
-        """Remove the old versions of all pages from the database and its WAL. False: others were in the way.
+        """Remove the old versions of all pages from the database and its WAL. False: other connections blocked it.
 
         The first write after a complete checkpoint restarts the WAL and truncates it. A TRUNCATE checkpoint would
         be simpler, but it cannot run under the write lock that `checkpoints.py` needs.
@@ -241,7 +241,7 @@ class Store:
             yield
 
     def check(self, connection: sqlite3.Connection) -> None:
-        """Raise if the files or the schema are not those that were opened. For one who only reads."""
+        """Raise if the files or the schema are not those that were opened. Writes check this by themselves."""
         try:
             with self.read():
                 self._check_files()
@@ -277,9 +277,9 @@ class Store:
         forking.unregister(self)
 
     def abandon(self) -> None:
-        """Forget, in a forked child, what is the parent's.
+        """In a forked child, forget the parent's resources.
 
-        Its connections are never closed: that could remove the WAL under the parent's hands.
+        Its connections are never closed: that could remove the WAL that the parent uses.
         """
         _leave_open(self._connections)
         self._files.close()
@@ -305,7 +305,7 @@ class Store:
         return room
 
     def _check_files(self) -> None:
-        """Raise if other files stand at the paths, or none."""
+        """Raise if a file was removed or replaced."""
         changed = self._files.find_changed()
         if changed is None:
             return
@@ -323,7 +323,7 @@ class Store:
             raise gone from None
 
     def _prepare(self, connection: sqlite3.Connection, *, may_share: bool) -> None:
-        """Bring the file into WAL mode and see that it has dibs' tables, in this version's form."""
+        """Switch the file to WAL mode, and create, migrate or extend dibs' tables."""
         try:
             if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
                 refuse_deadlock(self.path)
@@ -348,9 +348,9 @@ class Store:
         check_known(connection, self.path)
 
     def _look(self) -> None:
-        """Raise for a file that is no database, before anything is made beside it.
+        """Raise for a file that is not a database, before anything is created beside it.
 
-        SQLite itself must look: a file that is opened and closed past it loses this process's locks on it.
+        SQLite itself must read it. Opening and closing the file directly would release this process's locks on it.
         """
         connection = self.connect(synchronous="FULL")
         try:
@@ -373,7 +373,7 @@ class Store:
             self.disconnect(reader)
 
     def _refuse(self, error: Exception, connection: sqlite3.Connection, timeout: float) -> NoReturn:
-        """Raise what became of a write on this connection, in which `error` was raised."""
+        """Raise dibs' error for a write that failed with `error`."""
         if isinstance(error, Busy):
             raise BrokerBusy(busy_text(self.path, timeout)) from error
         if isinstance(error, sqlite3.Error | OSError):
@@ -383,7 +383,7 @@ class Store:
         raise error
 
     def _rescue(self, connection: sqlite3.Connection) -> None:
-        """Bring what was committed into a -wal that has been removed back into the database, while that is safe."""
+        """Copy the commits of a removed -wal into the database, while that is safe."""
         with suppress(sqlite3.Error):
             self._checkpoints.make(connection)
 
@@ -409,7 +409,7 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
         cached_statements=128,
         factory=OwnConnection,
     )
-    # Another program may store text that is no UTF-8, and one such row would stop the whole queue.
+    # Another program may store text that is not UTF-8, and one such row would stop the whole queue.
     connection.text_factory = operator.methodcaller("decode", "utf-8", "backslashreplace")
     try:
         connection.execute(f"PRAGMA synchronous = {synchronous}")
@@ -427,7 +427,7 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
 
 
 def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> None:
-    """Raise for a schema of another version than this one's."""
+    """Raise for another schema version."""
     found = schema.read_version(connection)
     if found != SCHEMA_VERSION:
         raise StoreUnusable(
@@ -467,7 +467,7 @@ def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
 
 
 def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
-    """See to connections that nobody has closed before Python ends."""
+    """Keep Python's exit from closing the connections of a database whose WAL was replaced."""
     if files.is_torn():
         _leave_open(connections)
 
@@ -484,8 +484,8 @@ def _let_go(connections: Iterable[sqlite3.Connection], files: Files, fair_lock: 
 def _leave_open(connections: Iterable[sqlite3.Connection]) -> None:
     """Never close these: one more reference each keeps them from being collected. Their locks end with the process.
 
-    The last connection to close brings its WAL into the database and removes the file at the WAL's path. SQLite sees
-    to it that the database is still the one that it opened; with another WAL than its own it does harm.
+    The last connection to close copies its WAL into the database and removes the file at the WAL's path. SQLite
+    checks that the database is still the one that it opened, but not the WAL, and would destroy another one.
     """
     for connection in connections:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))

@@ -1,4 +1,4 @@
-"""Beginning and ending a write transaction on a connection, in whatever state it was left."""
+"""Begins and ends a write transaction, in whatever state the connection was left."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ def begin(
     is_hasty: bool = False,
     deadlock_timeout: float = TIMEOUT,
 ) -> None:
-    """Begin one, and wait for others until `deadline` (monotonic).
+    """Begin a write transaction, and wait for other writers until `deadline` (monotonic).
 
     Args:
-        connection: one on which SQLite waits for `timeout` by itself, or, where it is hasty, not at all.
-        deadline: until when.
+        connection: SQLite itself waits on it for `timeout`, or not at all if it is hasty.
+        deadline: the end of the wait.
         timeout: in seconds.
         is_hasty: see above.
         deadlock_timeout: seconds that a hasty connection waits before it looks for a deadlock.
@@ -58,7 +58,7 @@ def take_write_lock(connection: sqlite3.Connection) -> None:
 
 
 def roll_back(connection: sqlite3.Connection) -> None:
-    """End the transaction. Some errors have ended it already; a failing one is ended by the next `begin`."""
+    """End the transaction. Some errors have ended it already; if this fails, the next `begin` ends it."""
     if connection.in_transaction:
         with suppress(sqlite3.Error):
             connection.execute("ROLLBACK")
@@ -73,7 +73,7 @@ def _begin_within(connection: sqlite3.Connection, seconds: float, usual_timeout:
 
 
 def _begin_at_once(connection: sqlite3.Connection) -> bool:
-    """Begin one as soon as SQLite lets it; False: another connection has the write lock."""
+    """Begin a write transaction within the connection's own timeout. False: another connection has the write lock."""
     try:
         take_write_lock(connection)
     except sqlite3.OperationalError as error:

@@ -1,7 +1,6 @@
-"""What happened of late, in the ledger's tables: the statistics by the minute, and runs in the order of their ends.
+"""Recent history in the ledger's tables: the statistics by the minute, and runs in the order of their ends.
 
-Written by the batch, as outcomes are recorded; asked on any connection to a file that has the tables. Begins and ends
-no transaction.
+The statistics are written once per batch of outcomes. Begins and ends no transaction.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ from dibs.brokers.tables.schema import insert_into, select_list
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.ledger.tally import MinuteSums, Sums
 
-#: In ms: for how long a minute is remembered.
+#: How long the statistics of a minute are kept, in ms.
 KEPT = 6 * 3_600_000
-#: Jobs that are over are looked for by how long they are kept; so many lengths of time are thought of at the most.
+#: Finished jobs are searched by their `keep`. This is the most values of `keep` that are searched.
 _KEEPS = 8
-#: One job may have failed several times of late: so many times as many runs are looked at as failures are wanted.
+#: The runs that are read per wanted failure, because one job may have failed several times recently.
 _MOST = 4
 
-# Served by the primary key. SQLite 3.40 says 0 to `RETURNING depth IS NULL` of a depth that is.
+# Served by the primary key. SQLite 3.40 returns 0 for `RETURNING depth IS NULL` even if it is NULL.
 _ADD = f"""
 {insert_into("dibs_minutes", ("minute", "queue", *Sums.__struct_fields__))}
 ON CONFLICT (minute, queue) DO UPDATE SET
@@ -42,7 +41,7 @@ INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, r
 VALUES (:minute, :queue, 0, 0, 0, 0, 0, 0, 0, 0, 0, :depth)
 ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
 """
-# Served by the primary key, a look into it per queue.
+# Served by the primary key, with one lookup per queue.
 _UNCOUNTED = """
 SELECT name FROM dibs_queues
 WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
@@ -52,34 +51,34 @@ _MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
 """  # noqa: S608
-# The lengths of time for which the newest jobs are kept.
+# The values of `keep` among the newest jobs.
 _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) LIMIT ?"
-# Served by dibs_over: whoever ended in this time and is kept for so long stands between these, others too. The last
-# columns tell who is meant, and back to which end all who are kept for so long were looked at.
+# Served by dibs_over. The range has all jobs with this `keep` that ended in the period, and some others. The last two
+# columns tell whether a job is selected, and back to which time the jobs with this `keep` have been read.
 _OVER = f"""
 SELECT id, task, queue, attempt, started, ended, worker, state,
        ended >= :since AND started IS NOT NULL AND {IN_SCOPE}, ended + keep - :keep
 FROM dibs_jobs WHERE state = :state AND state >= 4 AND ended + keep BETWEEN :since + :keep AND :now + :keep
 ORDER BY ended + keep DESC LIMIT :limit
 """  # noqa: S608
-# Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
+# Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
 _DEAD = """
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
 WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
 """
 _QUEUES = f"SELECT name AS queue FROM dibs_queues WHERE {IN_SCOPE}"  # noqa: S608
-# Newest first by the row's number. A job that is forgotten took its runs along.
+# Newest first by the row's number. A deleted job has no runs.
 _RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :limit) AS past JOIN dibs_jobs ON dibs_jobs.id = job
 WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
 """  # noqa: S608
-# Served by dibs_dead, a look into it per queue. Read only as far as those of all queues are wanted.
+# Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
 _DEAD_LAST = """
 SELECT id, task, queue, attempt, ifnull(ended, 0), worker, 'dead', reason, ifnull(death_error, error), private
 FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
 """
-# Newest first by the row's number. Those whose job is over or was replayed meanwhile are left out.
+# Newest first by the row's number. Runs whose job has since ended or been replayed are left out.
 _FAILED_LAST = f"""
 SELECT job, task, queue, past.attempt, ifnull(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
@@ -91,7 +90,7 @@ _OUTCOMES = {3: "dead", 4: "done", 5: "cancelled"}
 
 
 class Begun(NamedTuple):
-    """A minute of a queue of which nobody has counted yet how many jobs wait."""
+    """A minute of a queue whose waiting jobs have not been counted yet."""
 
     minute: int
     #: With the namespace.
@@ -99,7 +98,7 @@ class Begun(NamedTuple):
 
 
 def add(connection: Connection, tally: MinuteSums) -> list[Begun]:
-    """Add a batch's sums, in a write transaction; return what is still to be counted."""
+    """Add a batch's sums, and return the minutes whose waiting jobs must still be counted."""
     begun = []
     for minute, queue, sums in tally.rows():
         ((depth,),) = connection.execute(_ADD, (minute, queue, *msgspec.structs.astuple(sums))).fetchall()
@@ -109,23 +108,23 @@ def add(connection: Connection, tally: MinuteSums) -> list[Begun]:
 
 
 def uncounted(connection: Connection, minute: int) -> list[str]:
-    """Return the queues, with their namespaces, of which nobody has counted in this minute how many jobs wait."""
+    """Return the stored names of the queues whose waiting jobs have not been counted in this minute."""
     return [name for (name,) in connection.execute(_UNCOUNTED, {"minute": minute})]
 
 
 def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
-    """Write how many jobs waited, and forget the minutes that are too old by then."""
+    """Store the numbers of waiting jobs, and delete the minutes that are too old."""
     connection.executemany(_SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
     forget(connection, max(each.minute for each in depths))
 
 
 def forget(connection: Connection, now: int) -> None:
-    """Forget the minutes that are too old."""
+    """Delete the minutes that are too old."""
     connection.execute(_PRUNE, (now - KEPT,))
 
 
 def minutes(connection: Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()) -> list[Minute]:
-    """Return what was recorded by minute and queue. See `Ledger.minutes`."""
+    """Return the statistics by minute and queue. See `Ledger.minutes`."""
     rows = connection.execute(_MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
     return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
@@ -141,7 +140,7 @@ def runs(
 ) -> PastRuns:
     """Return the runs that ended since then, the latest first. See `Ledger.runs`.
 
-    Where jobs are kept for many different lengths of time, some runs may be left out.
+    If jobs have many different values of `keep`, some runs may be left out.
     """
     wanted = {"since": since, "now": now, "limit": limit, **scope(prefix, hidden)}
     queues = connection.execute(_QUEUES, wanted).fetchall()
@@ -166,7 +165,7 @@ def runs(
 
 
 def failures(connection: Connection, *, limit: int, prefix: str = "", hidden: Collection[str] = ()) -> list[Failure]:
-    """Return how jobs failed last that are dead or not over yet. See `Ledger.failures`."""
+    """Return the latest failures of dead and unfinished jobs. See `Ledger.failures`."""
     wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
     queues = connection.execute(_QUEUES, wanted).fetchall()
     read = partial(_to_failure, prefix=prefix)

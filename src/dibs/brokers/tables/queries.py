@@ -1,4 +1,4 @@
-"""Reads jobs from the ledger's tables, in the SQLite broker's file or in the local index of RabbitMQ's ledger.
+"""Reads jobs from the ledger's tables, in the SQL broker's database or in the local index of RabbitMQ's ledger.
 
 Begins and ends no transaction. No content of a row makes a read fail, whichever program wrote it.
 """
@@ -32,21 +32,21 @@ from dibs.ledger.job_info import (
 from dibs.model.headers import read_tags, user_headers
 from dibs.model.message import now_ms
 
-#: States, by the numbers that they are stored as. One that is delayed until a time that has come is told as ready.
+#: The states, by their stored numbers. A delayed job that is due is reported as ready.
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
 _DELAYED, _DEAD = 1, 3
 #: The last millisecond whose year has four digits.
 LAST_MS = 253_402_300_799_999
-#: Behind all places in the line.
+#: Greater than every `seq`.
 _END = 2**63 - 1
-#: Behind all names, as SQLite compares them.
+#: Sorts after all names.
 _LAST_CHARACTER = "\U0010ffff"
-#: So many of the states that are asked for are looked at one by one; of more, enough are among the newest of all.
+#: Up to this many jobs in the selected states are read one by one. If there are more, the newest jobs have enough.
 _FEW = 20_000
-#: So many candidates of a search by tag are checked with one statement.
+#: The candidates of a search by tag that one statement checks.
 _CHECKED_AT_ONCE = 100
 
-#: The body of a job, for a query of dibs_jobs: its own, or the one that stands apart.
+#: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
 BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
 
 #: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
@@ -109,13 +109,13 @@ AND (:task IS NULL OR task = :task)
 AND (:reason IS NULL OR reason = :reason)
 AND (:since IS NULL OR max(ifnull(enqueued, 0), ifnull(started, 0), ifnull(ended, 0)) >= :since)
 """
-# In the order of the primary key. Besides those that fit it yields about one in a thousand, so that its reader comes
-# to look at the clock: a prime, as the places that are left may follow a pattern.
+# In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
+# clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
 _FITTING = f"""
 SELECT seq, iif({_FITS}, seq, NULL) AS found
 FROM dibs_jobs WHERE seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
 """  # noqa: S608 -- of constants
-# The same of one task alone, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
+# The same for one task, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
 _FITTING_OF_TASK = f"""
 SELECT seq, iif({_FITS}, seq, NULL) AS found
 FROM dibs_jobs
@@ -146,7 +146,7 @@ _BACKLOG = (
     "SELECT task FROM dibs_jobs WHERE state = 0 AND queue = ?",
     "SELECT task FROM dibs_jobs WHERE state = 1 AND queue = ?",
 )
-#: So many of them are counted between two looks at the clock.
+#: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
 # Served by the index of the ids.
 _ENDINGS = """
@@ -169,7 +169,7 @@ def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
 
 
 def job(connection: Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
-    """Return all that is known of a job; None: nobody knows it.
+    """Return a job with all its details, or None if it is unknown.
 
     Args:
         connection: to a file that has the tables.
@@ -200,19 +200,19 @@ def jobs(
     budget: float = 0.07,
     has_tasks: bool = False,
 ) -> Page:
-    """Return a page of the jobs that are meant, newest first: those that were put into the line last.
+    """Return a page of the selected jobs. The job that was last put into its queue comes first.
 
-    Where few jobs are in the states that are asked for, those alone are looked at; else all of them, or all of the
-    task or tag, from the newest on, until the page is full or the budget spent.
+    If few jobs are in the selected states, only those are read. Otherwise all jobs, or all of the task or tag, are
+    read from the newest on, until the page is full or the budget is spent.
 
     Args:
         connection: to a file that has the tables.
-        selection: which ones.
+        selection: the conditions.
         prefix, hidden: see `scope`.
-        limit: how many at the most.
+        limit: the most jobs to return.
         after: `next` of the page before.
-        now: in ms since 1970; None: the time it is.
-        budget: seconds that looking may take.
+        now: in ms since 1970; None is the current time.
+        budget: seconds that the search may take.
         has_tasks: the file has an index of the tasks, named dibs_index_tasks.
     """
     deadline = time.monotonic() + budget
@@ -230,7 +230,7 @@ def jobs(
     if selection.queue is not None:
         wanted["low"] = wanted["high"] = prefix + selection.queue
         if connection.execute(_HAS_QUEUE, (wanted["low"],)).fetchone() is None:
-            return Page([], None)  # else a slip in its name would cost a look at all jobs
+            return Page([], None)  # otherwise a typo in its name would cost a scan of all jobs
     found: list[int] = []
     position, is_cut = 0, False
     for position, seq in _candidates(connection, wanted, selection, has_tasks=has_tasks):  # noqa: B007 -- the cursor
@@ -247,7 +247,7 @@ def jobs(
 
 
 def queues(connection: Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
-    """Return the names of the queues that there were. See `scope` for the arguments."""
+    """Return the names of the known queues. See `scope` for the arguments."""
     rows = connection.execute(_QUEUES, (prefix, prefix + _LAST_CHARACTER)).fetchall()
     return frozenset(name.removeprefix(prefix) for (name,) in rows if name not in hidden)
 
@@ -282,7 +282,7 @@ def backlog(
 
 
 def endings(connection: Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
-    """Return how those of these jobs ended that are over. `prefix`: the namespace with its dot, or ""."""
+    """Return the endings of the ended jobs among these. `prefix`: the namespace with its dot, or ""."""
     bounds = prefix, prefix + _LAST_CHARACTER
     rows = connection.execute(_ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
     return {job_id: _to_ending(values) for job_id, *values in rows}
@@ -435,5 +435,5 @@ def _decode(decoder: msgspec.json.Decoder[Any], text: str | None) -> Any:
 
 
 def read_time(ms: int | None) -> int | None:
-    """Return a time as it is stored, moved to the nearest one that a calendar has."""
+    """Return a stored time, limited to the range of `datetime`."""
     return ms if ms is None or 0 <= ms <= LAST_MS else max(0, min(ms, LAST_MS))

@@ -16,9 +16,9 @@ from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import read_tags
 from dibs.model.selection import TagFilter, match_all
 
-#: A search by prefix reads so many of the newest rows first. A prefix that most jobs have then needs no sorting.
+#: A search by prefix reads this many of the newest rows first. A prefix that most jobs have then needs no sorting.
 _NEWEST = 10_000
-#: Of the older matches, so many are selected before all others are sorted. A page rarely needs more.
+#: Of the older matches, this many are selected before all others are sorted. A page rarely needs more.
 _TOP = 256
 
 _INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, CAST(? AS BLOB))"
