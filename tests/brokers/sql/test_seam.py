@@ -1,0 +1,72 @@
+"""The rules that keep the SQL broker independent of its engines, and each change of state with one owner."""
+
+import ast
+import inspect
+import re
+
+from dibs.brokers.sql.job_table import JobTable
+from tests.test_floors import MODULES, all_imports, belongs_to
+
+SHARED = ("dibs.brokers.sql", "dibs.brokers.tables")
+SOURCES = {name: path.read_text() for name, path in MODULES.items()}
+#: The shared code and the engines. RabbitMQ's index has its own copy of the tables.
+SQL_BROKER = [name for name in SOURCES if name.startswith("dibs.brokers.") and "rabbitmq" not in name]
+#: The methods of `JobTable` that change nothing, or that only its other methods call.
+READS = {"is_duplicate", "find_taken", "peek", "read_ready", "is_held", "drop_large_bodies"}
+
+
+def is_shared(module):
+    return any(belongs_to(module, package) for package in SHARED)
+
+
+def modules_with(pattern, names):
+    return {name for name in names if re.search(pattern, SOURCES[name])}
+
+
+def test_the_shared_code_imports_no_driver_no_engine_and_no_system_calls():
+    engines = ("dibs.brokers.sqlite", "dibs.brokers.memory", "dibs.brokers.rabbitmq")
+    forbidden = ("sqlite3", "psycopg", "pika", "dibs.system", "dibs.brokers.schemes", *engines)
+    imports = [found for found in all_imports() if is_shared(found.importer)]
+
+    assert imports
+    assert [str(found) for found in imports if any(belongs_to(found.imported, name) for name in forbidden)] == []
+
+
+def test_the_shared_code_never_asks_which_engine_it_has():
+    probes = r"\b(isinstance|hasattr|getattr|type)\((self\._?)?(engine|session|connection|jobs)\b"
+    facts = r"capabilities\.(?!server\))\w+|\.scheme\b|\.location(\.| [=!]=| in )"
+
+    assert modules_with(f"{probes}|{facts}", filter(is_shared, SOURCES)) == set()
+
+
+def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
+    changes = r"""(INSERT INTO|UPDATE|DELETE FROM) dibs_jobs\b|insert_into\("dibs_jobs"|\{INSERT_PLAIN\}"""
+
+    assert modules_with(changes, SQL_BROKER) == {
+        "dibs.brokers.sql.job_table",
+        "dibs.brokers.sql.gate.parking",
+        "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
+        "dibs.brokers.sqlite.job_table",  # the two shortcuts for plain jobs
+        "dibs.brokers.sqlite.migration",
+    }
+
+
+def test_only_the_transitions_change_jobs_and_report_their_ends():
+    writes = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)} - READS
+    calls = rf"\b(_?jobs|JOBS)\.({'|'.join(writes)})\(|\bparking\.(park|admit)\(|\bend_events\.handle\("
+
+    assert modules_with(calls, SQL_BROKER) == {"dibs.brokers.sql.transitions"}
+
+
+def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():
+    marks = {"each_dead", "declare_limits", "ready_since", "blockers", "let_go"}
+    packages = {
+        name.split(".")[2]
+        for name, source in SOURCES.items()
+        if name.startswith("dibs.brokers.")
+        for node in ast.walk(ast.parse(source))
+        if isinstance(node, ast.ClassDef) and "Protocol" not in map(ast.unparse, node.bases)
+        if marks & {getattr(member, "name", None) for member in node.body}
+    }
+
+    assert packages - {"memory"} == {"sql", "rabbitmq"}
