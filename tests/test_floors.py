@@ -265,5 +265,5 @@ def test_the_architecture_page_names_every_package_and_only_existing_files() -> 
     roots = [SOURCE / "dibs", *(SOURCE / "dibs/brokers" / name for name in ("", "rabbitmq", "sql", "sqlite"))]
     packages = {f"{path.parent.name}/" for root in roots for path in root.glob("*/__init__.py")}
 
-    assert packages - named == set()
+    assert {package for package in packages if not {package, f"brokers/{package}"} & named} == set()
     assert [name for name in named if not any((root / name).exists() for root in [SOURCE.parent, *roots])] == []
