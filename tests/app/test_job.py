@@ -530,7 +530,7 @@ def test_a_thousand_who_wait_in_one_loop_cost_one_subscription(app: Dibs, monkey
 
 def waiters(app: Dibs) -> dict[str, Any]:
     """Return who waits, by job."""
-    found: dict[str, Any] = app.broker._store._waiters  # type: ignore[attr-defined]  # there is no other way to see it
+    found: dict[str, Any] = app.broker._engine.notifier.watchers  # type: ignore[attr-defined]
     return found
 
 

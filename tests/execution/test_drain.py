@@ -17,7 +17,7 @@ import pytest
 
 from dibs import BrokerError, Cancelled, Dead, Dibs, Done, Message, Outcome, Retry, RetryIn
 from dibs.brokers.contract import Broker, Consumer, QueueInfo
-from dibs.brokers.memory.consumer import MemoryConsumer
+from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.execution import drain
 from dibs.model.message import Delivery
 
@@ -335,16 +335,16 @@ def test_what_was_to_be_cancelled_when_it_came_is_not_run(app: Dibs, monkeypatch
     ran: list[str] = []
     job = app.task(name="work")(lambda: ran.append("work")).enqueue()
     received: list[Delivery] = []
-    receive = MemoryConsumer.receive
+    receive = SqlConsumer.receive
 
-    def receive_and_tell(consumer: MemoryConsumer, limit: int) -> list[Delivery]:
+    def receive_and_tell(consumer: SqlConsumer, limit: int) -> list[Delivery]:
         found = receive(consumer, limit)
         received.extend(found)
         return found
 
     # As on RabbitMQ, where what waits is cancelled by whoever receives it.
-    monkeypatch.setattr(MemoryConsumer, "receive", receive_and_tell)
-    monkeypatch.setattr(MemoryConsumer, "cancelled", lambda _: received)
+    monkeypatch.setattr(SqlConsumer, "receive", receive_and_tell)
+    monkeypatch.setattr(SqlConsumer, "cancelled", lambda _: received)
 
     assert app.drain() == [Cancelled()]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
+from dibs.brokers import connect
 from dibs.brokers.contract import Broker
-from dibs.brokers.memory import MemoryBroker
 
 
 class World(Protocol):
@@ -34,7 +34,7 @@ class MemoryWorld:
     url = "memory://"
 
     def __init__(self) -> None:
-        self._broker = MemoryBroker()
+        self._broker = connect(self.url)
 
     def open(self, **options: Any) -> Broker:
         """Return the one broker."""

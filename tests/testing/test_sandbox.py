@@ -131,7 +131,7 @@ def test_an_async_test_can_drain_while_a_view_waits(sandbox, app, double, monkey
 
     async def test():
         view = asyncio.create_task(double.enqueue(21).aresult())
-        await asyncio.to_thread(until, lambda: app.broker.store._waiters)
+        await asyncio.to_thread(until, lambda: app.broker.engine.notifier.watchers)
         sandbox.drain()
         return await view
 

@@ -5,25 +5,15 @@ from contextlib import closing, nullcontext
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.memory.entry import Entry
 from dibs.testing import Sandbox
 
 
-@pytest.fixture
-def reads(monkeypatch):
-    """The names of the attributes that were read from stored jobs."""
-    names = []
-    monkeypatch.setattr(
-        Entry, "__getattribute__", lambda entry, name: names.append(name) or object.__getattribute__(entry, name)
-    )
-    return names
-
-
 @pytest.mark.parametrize("kind", ["ready", "waiting"])
-def test_twice_the_jobs_are_twice_the_work(reads, kind):
+def test_twice_the_jobs_are_twice_the_work(kind):
     def work(count):
-        reads.clear()
+        steps = []
         with closing(Dibs("memory://")) as app, nullcontext() if kind == "ready" else Sandbox() as sandbox:
+            app.broker._engine.database.connection.set_progress_handler(lambda: steps.append(1), 1)
             child = app.task(name="child")(lambda: None)
             task = app.task(name="parent")(lambda: child.enqueue().result()) if kind == "waiting" else child
             later = [child.using(delay=86400 + number).enqueue() for number in range(count)]
@@ -31,6 +21,6 @@ def test_twice_the_jobs_are_twice_the_work(reads, kind):
             (sandbox or app).drain()
             assert {job.status() for job in jobs} == {"done"}
             assert {job.status() for job in later} == {"delayed"}
-        return len(reads)
+        return len(steps)
 
     assert work(40) < 2.2 * work(20)

@@ -11,13 +11,13 @@ from typing import Any, Protocol
 import msgspec
 
 from dibs.app import Dibs
-from dibs.brokers.memory.entry import Entry
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.function import signature_of
 from dibs.ledger.job_info import Status
 from dibs.model.headers import user_headers
-from dibs.model.message import now_ms, to_datetime
+from dibs.model.message import to_datetime
 from dibs.task import Task
+from dibs.testing.history import RecordedJob
 
 
 class DjangoTask(Protocol):
@@ -48,9 +48,9 @@ class EnqueuedJob(msgspec.Struct, frozen=True, kw_only=True):
     body: bytes
 
 
-def describe(app: Dibs, entry: Entry) -> EnqueuedJob:
+def describe(app: Dibs, job: RecordedJob) -> EnqueuedJob:
     """Return the current state of a job. A private job is shown in full."""
-    message = entry.message
+    message, status = job.read()
     arguments = {}
     if task := app.tasks.get(message.task or ""):
         args, kwargs = task.signature.decode(message.body)
@@ -62,7 +62,7 @@ def describe(app: Dibs, entry: Entry) -> EnqueuedJob:
         id=message.id,
         task=message.task,
         arguments=arguments,
-        status="ready" if entry.status == "delayed" and (message.due or 0) <= now_ms() else entry.status,
+        status=status,
         queue=message.queue,
         priority=message.priority,
         due_at=to_datetime(message.due),

@@ -9,7 +9,7 @@ from typing import Any, Literal, Self, get_args
 
 from dibs.app import APPS, Dibs
 from dibs.errors import BadOption, UnknownTask, UsageError
-from dibs.ledger.job_info import JobInfo
+from dibs.model.message import Message
 from dibs.outcome import Outcome
 from dibs.task import AnyTask
 from dibs.testing.clock import Clock, to_ms
@@ -172,7 +172,8 @@ class Sandbox:
         outcomes = self._worker.drain()
         while self._clock.stop() < end:
             ticks = ticker.poll()  # a job may have changed a schedule
-            deadlines = [time for each in self._worker.brokers.copy().values() for time in each.store.deadlines()]
+            brokers = self._worker.brokers.copy().items()
+            deadlines = [time for app, each in brokers for time in each.deadlines(app.queue_names)]
             self._clock.set(min([end, *ticks, *deadlines]))
             ticker.poll()
             outcomes += self._worker.drain()
@@ -185,9 +186,9 @@ class Sandbox:
         name = None if task is None else name_of_task(task)
         self._worker.flush()
         history = self._worker.history.copy()
-        return [(app, describe(app, entry)) for app, entry in history if name in {None, entry.message.task}]
+        return [(app, describe(app, job)) for app, job in history if name in {None, job.message.task}]
 
-    def _failed_jobs(self) -> list[JobInfo]:
+    def _failed_jobs(self) -> list[Message]:
         return [] if self.failures == "ignore" else self._worker.failed_jobs()
 
     def _check_open(self) -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import gc
 import math
+from contextlib import ExitStack, closing
 
 from dibs.app import APPS, Dibs
-from dibs.brokers.memory.schedules import MemoryScheduler
+from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.model.message import now_ms
 from dibs.schedules.members import Member
 from dibs.testing.worker import InlineWorker
@@ -17,7 +18,8 @@ class Ticker:
 
     def __init__(self, worker: InlineWorker) -> None:
         self._worker = worker
-        self._schedulers: dict[Dibs, MemoryScheduler] = {}
+        self._schedulers: dict[Dibs, SqlScheduler] = {}
+        self._consumers = ExitStack()
 
     def poll(self) -> list[int]:
         """Enqueue the due ticks, and return the time of each app's next one."""
@@ -25,14 +27,17 @@ class Ticker:
         for app, broker in self._worker.brokers.copy().items():
             if app not in self._schedulers:
                 member = Member(started=now, queues=tuple(app.queue_names), declared=app.schedules._pack())
-                self._schedulers[app] = MemoryScheduler(broker.store, member)
-        waits = [scheduler.poll() for scheduler in self._schedulers.values()]
-        return [now + max(1, round(wait * 1000)) for wait in waits if wait < math.inf]
+                consumer = self._consumers.enter_context(closing(broker.consume([], limit=0)))
+                self._schedulers[app] = consumer.schedule(member)
+        for scheduler in self._schedulers.values():
+            while scheduler.poll() == 0:  # it handles one batch at a time
+                pass
+        return [int(each.next_tick) for each in self._schedulers.values() if each.next_tick < math.inf]
 
     def close(self) -> None:
         """Stop the schedulers. The next `poll` starts new ones."""
-        while self._schedulers:
-            self._schedulers.popitem()[1].close()
+        self._schedulers.clear()
+        self._consumers.close()
 
 
 def add_scheduled_apps(worker: InlineWorker) -> None:

@@ -14,13 +14,13 @@ from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 
 from dibs.app import Dibs
-from dibs.brokers.memory.entry import Entry
 from dibs.current import watch_here
 from dibs.execution.drain import drain
-from dibs.ledger.job_info import JobInfo
+from dibs.model.message import Message
 from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
-from dibs.testing.broker import RecordingStore, SandboxBroker
+from dibs.testing.broker import SandboxBroker
+from dibs.testing.history import RecordedJob
 from dibs.testing.rebookings import Rebookings
 from dibs.testing.transactions import WatchedConnections
 
@@ -41,7 +41,7 @@ class InlineWorker:
         self._rebookings = Rebookings()
         self.brokers: dict[Dibs, SandboxBroker] = {}
         #: All jobs, oldest first.
-        self.history: list[tuple[Dibs, Entry]] = []
+        self.history: list[tuple[Dibs, RecordedJob]] = []
         #: The context variables that each app's `on_start` hooks have set.
         self._contexts: dict[Dibs, Context] = {}
         self._lock = threading.Lock()
@@ -51,8 +51,7 @@ class InlineWorker:
     def broker_of(self, app: Dibs) -> SandboxBroker:
         """Return an app's broker, which is created at first use."""
         if app not in self.brokers:
-            store = RecordingStore(lambda entry: self.history.append((app, entry)))
-            self.brokers.setdefault(app, SandboxBroker(store, self))
+            self.brokers.setdefault(app, SandboxBroker(self, lambda job: self.history.append((app, job))))
         return self.brokers[app]
 
     def flush(self) -> None:
@@ -60,16 +59,16 @@ class InlineWorker:
         if self.transactions.flush():
             self.on_send(())
 
-    def on_send(self, entries: Sequence[Entry]) -> None:
+    def on_send(self, jobs: Sequence[RecordedJob]) -> None:
         """In eager mode, run the ready jobs. Those that a job enqueues run after it, so a chain has any length."""
         if self.is_eager and not _is_inside():
             self.drain()
-            _wait_while(lambda: any(entry.status == "running" for entry in entries))
+            _wait_while(lambda: any(job.read().status == "running" for job in jobs if job.final_status is None))
 
-    def on_wait(self, broker: SandboxBroker, entry: Entry) -> None:
+    def on_wait(self, broker: SandboxBroker, job: RecordedJob) -> None:
         """Run an awaited job if another job waits for it, or in eager mode."""
         if _is_inside():
-            self._drain_app(next(app for app, each in self.brokers.copy().items() if each is broker), entry)
+            self._drain_app(next(app for app, each in self.brokers.copy().items() if each is broker), job)
         elif self.is_eager:
             self.drain()
 
@@ -81,17 +80,17 @@ class InlineWorker:
             while True:
                 if self.transactions.flush():
                     last = None
-                apps = (app for app, each in self.brokers.copy().items() if each.store.has_work(app.queue_names))
+                apps = (app for app, each in self.brokers.copy().items() if each.has_work(app.queue_names))
                 if (app := next((app for app in apps if (app, app.queue_names) != last), None)) is None:
                     return outcomes
                 last = app, app.queue_names
                 outcomes += self._drain_app(app)
                 self._rebookings.raise_if_endless()
 
-    def failed_jobs(self) -> list[JobInfo]:
+    def failed_jobs(self) -> list[Message]:
         """Return the jobs that have raised an exception and have not succeeded since."""
-        unfinished = (entry for _, entry in self.history if entry.status != "done")
-        return [job for entry in unfinished if (job := entry.info(is_whole=False)).error]
+        unfinished = (job.read().message for _, job in self.history if job.final_status != "done")
+        return [message for message in unfinished if message.error]
 
     @contextmanager
     def _turn(self) -> Iterator[None]:
@@ -109,15 +108,15 @@ class InlineWorker:
             self._is_overdue = threading.Event()
             self._lock.release()
 
-    def _drain_app(self, app: Dibs, awaited: Entry | None = None) -> list[Outcome]:
+    def _drain_app(self, app: Dibs, awaited: RecordedJob | None = None) -> list[Outcome]:
         """Drain without the caller's context variables, which a real worker would not have either."""
         broker, hooks = self.brokers[app], copy.copy(app._hooks)
-        if broker.store.consumers:
+        if broker.count_consumers():
             context = self._contexts.get(app, Context())
             hooks.on_start, hooks.on_stop = [lambda: [each.set(value) for each, value in context.items()]], []
         else:
             hooks.on_start = [self._enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
-            hooks.on_stop = [lambda: _wait_while(lambda: len(broker.store.consumers) > 1), *hooks.on_stop]
+            hooks.on_stop = [lambda: _wait_while(lambda: broker.count_consumers() > 1), *hooks.on_stop]
         queues = sorted(app.queue_names)
         return Context().run(drain, broker.awaiting(awaited), queues, app._runner(), hooks, app._gating)
 

@@ -1,9 +1,13 @@
-"""The broker for tests: a true one, in this process's memory.
+"""`memory://`: the SQL broker's engine for tests, which is SQLite in this process's memory.
 
-`entry.py` is a job's place and its life, `store.py` all of them with who waits for them; `broker.py`, `consumer.py`
-and `ledger.py` are what the protocols ask for.
+`engine.py` and `session.py` implement `dibs.brokers.sql.engine`. `database.py` has the connection and its lock, and
+`notifier.py` wakes workers and the callers that wait for a result.
 """
 
-from dibs.brokers.memory.broker import MemoryBroker
+from dibs.brokers.memory.engine import MemoryEngine
+from dibs.brokers.sql.broker import SqlBroker
 
-__all__ = ["MemoryBroker"]
+
+def MemoryBroker() -> SqlBroker:  # noqa: N802
+    """Return a new, empty broker."""
+    return SqlBroker(MemoryEngine())

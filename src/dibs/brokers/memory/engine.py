@@ -1,0 +1,130 @@
+"""The engine of `memory://`. It keeps every promise of `dibs.brokers.contract` except durability and sharing.
+
+It uses no file and no thread, and reads only dibs' own clock, which a sandbox can replace.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+
+from dibs.brokers.contract import Capabilities
+from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.notifier import Notifier
+from dibs.brokers.memory.session import MemorySession, MemoryWorkerSession
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.tables import pruning
+from dibs.brokers.tables.connection import Connection
+from dibs.errors import BadOption, DibsError, StoreUnusable
+from dibs.ledger.job_info import Ending
+from dibs.model.message import now_ms
+
+
+class MemoryEngine(Engine):
+    """See `Engine`. The jobs live as long as this object.
+
+    Args:
+        database: default: a new one.
+        on_commit: receives the changes of each transaction, under the database's lock.
+    """
+
+    capabilities = Capabilities(
+        server="memory",
+        is_durable=False,
+        is_shared=False,
+        priorities=10,
+        delay_step=0.001,
+        has_atomic_settle=True,
+        pushes_deliveries=False,
+        refuses_duplicates=True,
+        counts_deaths=True,
+        counts_held=True,
+        lists_queues=True,
+        has_ledger=True,
+        is_ledger_exact=True,
+        body_bytes=512 * 1024 * 1024,
+    )
+    location = "memory://"
+
+    def __init__(self, database: Database | None = None, on_commit: Callable[[Changes], None] | None = None) -> None:
+        self.database = database or Database()
+        self.notifier = Notifier(self.database, on_commit)
+        self._session = MemorySession(self.database, self.notifier)
+
+    @contextmanager
+    def session(self, *, checks_deadlock: bool = False) -> Iterator[MemorySession]:  # noqa: ARG002
+        """Lend the only connection. Jobs whose `keep` has passed are deleted first, as no worker may be running."""
+        database = self.database
+        with database.read():
+            cutoff = now_ms() + 1
+            if pruning.has_forgettable(database.connection, cutoff) and not database.is_interrupted():
+                with database.write():
+                    pruning.prune(database.connection, cutoff, sys.maxsize)
+            yield self._session
+
+    @contextmanager
+    def snapshot(self) -> Iterator[Connection]:
+        """See `Engine.snapshot`. The lock keeps writers out."""
+        with self.session() as session:
+            yield session.connection
+
+    def send(self, jobs: NewJobs) -> None:
+        """See `Engine.send`.
+
+        A signal handler or finalizer may have interrupted a transaction, which is incomplete and may be rolled back.
+        Then a trial gives the answer, and the jobs are stored when the interrupted call ends.
+        """
+        with self.session():
+            if self.database.is_interrupted():
+                with suppress(StoreUnusable):  # SQLite allows no savepoint while it returns the rows of a change
+                    self.check(jobs)
+                self.database.defer(functools.partial(self._store_deferred, jobs))
+            else:
+                self._store(jobs)
+
+    def check(self, jobs: NewJobs) -> None:
+        """Raise as `send` would, and set `jobs.merged`, but store nothing."""
+        with self.database.write(is_trial=True):
+            self._enqueue(Transaction(self._session.connection, self._session.jobs), jobs)
+
+    def send_in(self, connection: object, jobs: NewJobs) -> None:  # noqa: ARG002
+        """Raise `BadOption`: the caller has no connection to this database."""
+        raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
+
+    def join(self, queues: Sequence[str]) -> MemoryWorkerSession:
+        """See `Engine.join`."""
+        return MemoryWorkerSession(self.database, self.notifier, queues)
+
+    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:  # noqa: ARG002
+        """See `Engine.watch`. Each app has its own database, so there is no prefix."""
+        with self.session():
+            return self.notifier.watch(job_id, is_ours=is_ours)
+
+    def close(self) -> None:
+        """Do nothing: the jobs and the consumers stay."""
+
+    def is_interrupted(self) -> bool:
+        """See `Engine.is_interrupted`."""
+        return self.database.is_interrupted()
+
+    def _store(self, jobs: NewJobs) -> None:
+        with transaction(self._session) as changing:
+            self._enqueue(changing, jobs)
+
+    def _store_deferred(self, jobs: NewJobs) -> None:
+        try:
+            self._store(jobs)
+        except DibsError as error:  # the interrupted call has taken an id, and is not the one to fail
+            logging.getLogger("dibs.producer").error("jobs of a signal handler or finalizer were refused: %s", error)
+
+    def _enqueue(self, changing: Transaction, jobs: NewJobs) -> None:
+        changing.add_queues(jobs.queues)
+        if error := changing.enqueue_or_refuse(jobs, self.location):
+            raise error

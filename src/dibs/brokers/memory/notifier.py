@@ -1,0 +1,77 @@
+"""Wakes the workers of a database in memory, and the callers that wait for a result."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from concurrent.futures import Future
+
+from dibs.brokers.memory.database import Database
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.tables import queries
+from dibs.ledger.job_info import Ending
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.system.polling import Waker
+
+_FORGOTTEN = Ending(status="forgotten")
+
+
+class Mailbox:
+    """The part of a worker that other threads use."""
+
+    def __init__(self) -> None:
+        self.waker = Waker()
+        self.status: WorkerInfo | None = None
+        self.has_cancels = False
+
+
+class Notifier:
+    """The database's lock guards it. See `MemoryEngine` for the arguments."""
+
+    def __init__(self, database: Database, on_commit: Callable[[Changes], None] | None) -> None:
+        #: By the worker's id. A mailbox is removed before it is closed, as another file may get its descriptor.
+        self.mailboxes: dict[int, Mailbox] = {}
+        #: By the job's id.
+        self.watchers: dict[str, list[Future[Ending | None]]] = {}
+        self._database = database
+        self._on_commit = on_commit
+
+    def notify(self, changes: Changes) -> None:
+        """See `Session.notify`. Any new work wakes every worker."""
+        with self._database.read():
+            if self._on_commit is not None:
+                self._on_commit(changes)
+            for worker, mailbox in list(self.mailboxes.items()):
+                if worker in changes.cancelling:
+                    mailbox.has_cancels = True
+                if changes.wakeups or mailbox.has_cancels:
+                    mailbox.waker.wake()
+            if watched := [event.id for event in changes.ended if event.id in self.watchers]:
+                self._resolve(watched, missing=_FORGOTTEN)
+
+    def watch(self, job_id: str, *, is_ours: bool) -> Future[Ending | None]:
+        """See `Engine.watch`. Call it inside `Database.read`."""
+        future: Future[Ending | None] = Future()
+        self.watchers.setdefault(job_id, []).append(future)
+        future.add_done_callback(functools.partial(self._forget, job_id))
+        self._resolve([job_id], missing=_FORGOTTEN if is_ours else None)
+        return future
+
+    def _resolve(self, ids: list[str], *, missing: Ending | None) -> None:
+        for job_id, ending in queries.outcomes(self._database.connection, ids, prefix="", missing=missing).items():
+            for future in self.watchers.pop(job_id, ()):
+                self._database.call_unlocked(functools.partial(_set_result, future, ending))
+
+    def _forget(self, job_id: str, future: Future[Ending | None]) -> None:
+        """Remove the future of a caller that has stopped waiting."""
+        if future.cancelled():
+            with self._database.lock:
+                if future in (futures := self.watchers.get(job_id, [])):
+                    futures.remove(future)
+                if not futures:
+                    self.watchers.pop(job_id, None)
+
+
+def _set_result(future: Future[Ending | None], ending: Ending | None) -> None:
+    if future.set_running_or_notify_cancel():
+        future.set_result(ending)

@@ -1,0 +1,148 @@
+"""The sessions of `memory://`. They all use the database's only connection.
+
+A worker of several queues gets their jobs in one order, by priority and then by age. A test can therefore predict the
+order of a drain.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
+from typing import Any
+
+from dibs.brokers.memory.database import Database
+from dibs.brokers.memory.notifier import Mailbox, Notifier
+from dibs.brokers.sql import workers
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.engine import Session, WorkerSession
+from dibs.brokers.sql.job_table import JobTable
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sqlite.job_table import JOBS, SqliteJobTable
+from dibs.brokers.tables.connection import Connection
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery, now_ms
+
+# Served by dibs_ready, with one lookup per queue.
+_NEXT_QUEUE = """
+SELECT queue FROM dibs_jobs WHERE seq IN (
+    SELECT (SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = value ORDER BY priority DESC, seq LIMIT 1)
+    FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1))
+ORDER BY priority DESC, seq LIMIT 1
+"""
+
+
+class OrderedJobTable(SqliteJobTable):
+    """Offers only the queue that has the next job among all of a worker's queues."""
+
+    def __init__(self, queues: Sequence[str]) -> None:
+        self._queues = json.dumps(list(queues)) if len(queues) > 1 else None
+
+    def promote(self, connection: Connection, queue: str, limit: int) -> None:  # noqa: ARG002
+        """Make all due jobs ready, because any of them may be the next."""
+        super().promote(connection, queue, sys.maxsize)
+
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+        """See `JobTable.read_ready`."""
+        is_next = self._queues is None or connection.execute(_NEXT_QUEUE, (self._queues,)).fetchone() == (queue,)
+        return super().read_ready(connection, queue, limit) if is_next else []
+
+
+class MemorySession(Session):
+    """See `Session`. Thread-safe."""
+
+    def __init__(self, database: Database, notifier: Notifier, jobs: JobTable = JOBS) -> None:
+        self._database = database
+        self._notifier = notifier
+        self._jobs = jobs
+
+    @property
+    def connection(self) -> Connection:
+        """See `Session.connection`."""
+        return self._database.connection
+
+    @property
+    def jobs(self) -> JobTable:
+        """See `Session.jobs`."""
+        return self._jobs
+
+    def read(self) -> AbstractContextManager[object]:
+        """See `Session.read`."""
+        return self._database.read()
+
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[object]:  # noqa: ARG002
+        """See `Session.write`."""
+        return self._database.write()
+
+    def notify(self, changes: Changes) -> None:
+        """See `Session.notify`."""
+        self._notifier.notify(changes)
+
+    def is_alive(self, worker: workers.Worker) -> bool:  # noqa: ARG002
+        """Return True: the database ends with the process of its workers."""
+        return True
+
+    def read_status(self, worker: workers.Worker) -> WorkerInfo | None:
+        """See `Session.read_status`."""
+        mailbox = self._notifier.mailboxes.get(worker.id)
+        return None if mailbox is None else mailbox.status
+
+
+class MemoryWorkerSession(MemorySession, WorkerSession):
+    """See `WorkerSession`. It always counts as idle, and is woken for all new work."""
+
+    def __init__(
+        self, database: Database, notifier: Notifier, queues: Sequence[str], jobs: JobTable | None = None
+    ) -> None:
+        super().__init__(database, notifier, jobs or OrderedJobTable(queues))
+        self._has_several_queues = len(queues) > 1
+        with transaction(self) as changing:
+            changing.add_queues(queues)
+            self.id, _ = workers.register(self.connection, queues, started=now_ms())
+            self._mailbox = notifier.mailboxes[self.id] = Mailbox()
+        self.is_open = True
+
+    def fileno(self) -> int:
+        """See `WorkerSession.fileno`."""
+        return self._mailbox.waker.fileno()
+
+    def timeout(self) -> float:
+        """Return infinity: no worker can die unnoticed."""
+        return math.inf
+
+    def tend(self) -> bool:
+        """See `WorkerSession.tend`."""
+        with self._database.lock:
+            self._mailbox.waker.clear()
+            has_cancels, self._mailbox.has_cancels = self._mailbox.has_cancels, False
+        return has_cancels
+
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Do nothing."""
+
+    def is_idle(self) -> bool:
+        """Return True."""
+        return True
+
+    def publish_status(self, status: WorkerInfo) -> None:
+        """See `WorkerSession.publish_status`."""
+        self._mailbox.status = status
+
+    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+        """See `WorkerSession.claim`. The jobs of several queues are claimed one by one, which keeps their order."""
+        if not self._has_several_queues:
+            return super().claim(write, limit)
+        claimed: list[Delivery] = []
+        with self.read():
+            while len(claimed) < limit and (more := super().claim(write, 1)):
+                claimed += more
+        return claimed
+
+    def close(self) -> None:
+        """See `WorkerSession.close`."""
+        self.is_open = False
+        with transaction(self) as changing:
+            self._notifier.mailboxes.pop(self.id).waker.close()
+            changing.leave(self.id)

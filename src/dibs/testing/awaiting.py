@@ -1,0 +1,65 @@
+"""Runs the job whose result another job waits for.
+
+It skips the backlog, in which each job that waits would deepen the stack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from dibs.brokers.memory.engine import MemoryEngine
+from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.job_table import CLAIMED, QueueHead
+from dibs.brokers.tables.connection import Connection
+from dibs.model.keys import read_keys
+from dibs.model.message import Delivery, Message
+from dibs.outcome import Released
+from dibs.testing.history import RecordedJob
+
+#: As a number of jobs to claim: all. The gate adds to it, so `sys.maxsize` would overflow in SQLite.
+_ALL = 2**32
+# Served by the index of the ids.
+_READY = f"SELECT {CLAIMED} FROM dibs_jobs WHERE id = ? AND +state = 0"  # noqa: S608 -- of constants
+
+
+class AwaitingConsumer(SqlConsumer):
+    """Delivers the awaited job if it can start, and other jobs only while it is ready but cannot."""
+
+    def __init__(self, engine: MemoryEngine, queues: Sequence[str], awaited: RecordedJob) -> None:
+        self._table = _AwaitingJobTable(queues)
+        self._awaited = awaited
+        session = MemoryWorkerSession(engine.database, engine.notifier, queues, self._table)
+        super().__init__(session, queues, prefix="")
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """See `Consumer.receive`."""
+        with self._session.read():
+            job, status = self._awaited.read()
+            if status != "ready":
+                return super().receive(0)
+            self._table.only = job if read_keys(job.headers) is None else None
+            if self._table.only is not None and (found := super().receive(limit)):
+                return found
+            self._table.only = None
+            startable = sorted(super().receive(_ALL), key=lambda delivery: delivery.message.id != job.id)
+            if others := startable[limit:]:
+                self.settle([(delivery, Released()) for delivery in others])
+            return startable[:limit]
+
+
+class _AwaitingJobTable(OrderedJobTable):
+    #: If set, no other job is offered.
+    only: Message | None = None
+
+    def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
+        heads = super().peek(connection, queues_json)
+        if self.only is None:
+            return heads
+        return [head._replace(has_parked=0) for head in heads if head.queue == self.only.queue]
+
+    def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
+        if self.only is None:
+            return super().read_ready(connection, queue, limit)
+        return connection.execute(_READY, (self.only.id,)).fetchall()

@@ -1,0 +1,98 @@
+"""Remembers every job of an app in a sandbox, including those that the broker has deleted or keeps private."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import msgspec
+
+from dibs.brokers.memory.database import Database
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.tables.queries import DUE
+from dibs.brokers.tables.tags import read_headers
+from dibs.ledger.job_info import Status
+from dibs.model.message import Message, now_ms
+
+#: The columns that can change during a job's life.
+_COLUMNS = ("id", "state", "queue", "priority", "due", "attempt", "headers", "error", "death_error")
+#: A trigger sees every way in which a row is deleted, and is rolled back with its transaction.
+_ADDITIONS = (
+    f"CREATE TABLE sandbox_deleted ({', '.join(_COLUMNS)}, PRIMARY KEY (id))",
+    f"""
+    CREATE TRIGGER sandbox_keep AFTER DELETE ON dibs_jobs BEGIN
+        REPLACE INTO sandbox_deleted VALUES ({", ".join(f"old.{name}" for name in _COLUMNS)});
+    END""",  # noqa: S608 -- of constants
+)
+# Served by the indexes of the ids.
+_SELECT = f"SELECT state, queue, priority, {DUE}, attempt, headers, ifnull(death_error, error) FROM {{}} WHERE id = ?"  # noqa: S608
+_STORED, _DELETED = _SELECT.format("dibs_jobs"), _SELECT.format("sandbox_deleted")
+_STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
+
+
+class JobState(NamedTuple):
+    """A job at one moment. A purged or dropped job keeps its last status."""
+
+    #: In full, even if the job is private, but then without its error.
+    message: Message
+    status: Status
+
+
+class RecordedJob:
+    """One job, from its enqueue on. `message` is the one that was enqueued."""
+
+    def __init__(self, database: Database, message: Message) -> None:
+        self.message = message
+        #: Set when the job is done or cancelled. Its row may be deleted without ever having that state.
+        self.final_status: Status | None = None
+        self._database = database
+        self._last_row: tuple[Any, ...] | None = None
+
+    def read(self) -> JobState:
+        """Return the current state."""
+        with self._database.read():
+            row = self._last_row or self._find(_STORED) or self._find(_DELETED)
+            final_status = self.final_status
+        if row is None:  # a signal handler has changed it inside a transaction that was rolled back
+            return JobState(self.message, final_status or "ready")
+        state, queue, priority, due, attempt, headers, error = row
+        status = final_status or _STATUSES[state]
+        message = msgspec.structs.replace(
+            self.message,
+            queue=queue,
+            priority=priority,
+            due=due,
+            attempt=attempt,
+            headers=read_headers(headers) if headers else self.message.headers,  # a private job loses them at its end
+            error=None if self.message.is_private else error,
+        )
+        return JobState(message, "ready" if status == "delayed" and (due or 0) <= now_ms() else status)
+
+    def freeze(self) -> None:
+        """Keep the state of this deleted job, because a new job has taken its id."""
+        self._last_row = self._find(_DELETED)
+
+    def _find(self, statement: str) -> tuple[Any, ...] | None:
+        row: tuple[Any, ...] | None = self._database.connection.execute(statement, (self.message.id,)).fetchone()
+        return row
+
+
+class History:
+    """The jobs of a new database. `on_insert` receives each one, including ticks and the jobs of `on_dead`."""
+
+    def __init__(self, on_insert: Callable[[RecordedJob], None]) -> None:
+        self.database = Database(_ADDITIONS)
+        #: The newest job with each id.
+        self.jobs: dict[str, RecordedJob] = {}
+        self._on_insert = on_insert
+
+    def record(self, changes: Changes) -> None:
+        """Take note of a committed transaction. The caller holds the database's lock."""
+        for message in changes.inserted:
+            if (earlier := self.jobs.get(message.id)) is not None:
+                earlier.freeze()
+            self.jobs[message.id] = job = RecordedJob(self.database, message)
+            self._on_insert(job)
+        for event in changes.ended:
+            if (event.status == "done" or event.status == "cancelled") and event.id in self.jobs:  # noqa: PLR1714
+                self.jobs[event.id].final_status = event.status
