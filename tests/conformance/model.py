@@ -34,6 +34,8 @@ class Job:
     place: Place = Place.WAITING
     #: Not before this time, in ms since 1970.
     due: int | None = None
+    #: How many ms later `due` may really be: the broker read its clock at some time during the settle.
+    slack: int = 0
     #: It came, or is to come, by way of a delay.
     was_delayed: bool = False
     #: How often its worker died, since it was handed over or recorded.
@@ -52,7 +54,7 @@ class Job:
     @property
     def is_due(self) -> bool:
         """Whether it can be received by now."""
-        return self.due is None or self.due <= now_ms()
+        return self.due is None or self.due + self.slack <= now_ms()
 
 
 class Model:
@@ -111,6 +113,7 @@ class Model:
             case RetryIn(delay=delay, message=message):
                 job.place, job.message, job.returns = Place.WAITING, message, 0
                 job.due = began + int(delay * 1000) if delay else None
+                job.slack = now_ms() - began
                 job.was_delayed |= bool(delay)
             case Dead():
                 job.place, job.outcome = Place.DEAD, outcome
