@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import json
 import threading
 from collections.abc import Callable, Collection, Sequence
@@ -15,8 +16,7 @@ from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.gate import choosing, merges
 from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.rows import NewJobs
@@ -98,20 +98,33 @@ class SandboxBroker(SqlBroker):
             return sum(worker.queues != "[]" for worker in workers.read_all(connection))
 
     def has_work(self, queues: Collection[str]) -> bool:
-        """Tell whether a consumer of these queues has a job to claim."""
-        return self._look(queues)[0]
+        """Tell whether a consumer of these queues would receive a job."""
+        with self.engine.session() as session:
+            heads, now = session.jobs.peek(session.connection, json.dumps(list(queues))), now_ms()
+            if any(head.has_ready or (head.due is not None and head.due <= now) for head in heads):
+                return True
+            gated = [head.queue for head in heads if head.has_parked]
+            return bool(gated) and self._has_startable(gated, now)
 
     def deadlines(self, queues: Collection[str]) -> list[int]:
         """Return the next times at which a job becomes due, or expires while it waits for a key."""
-        return self._look(queues)[1]
-
-    def _look(self, queues: Collection[str]) -> tuple[bool, list[int]]:
         with self.engine.session() as session:
-            heads, now = session.jobs.peek(session.connection, json.dumps(list(queues))), now_ms()
-            claimer = Claimer(session.connection, "")
-            times = claimer.look(heads, now) + [head.due for head in heads if head.due is not None]
-        has_work = any(head.has_ready for head in heads) or any(time <= now for time in times)
-        return has_work or bool(claimer.queues), [time for time in times if time > now]
+            heads = session.jobs.peek(session.connection, json.dumps(list(queues)))
+            times = [head.due for head in heads if head.due is not None]
+            times += [time for head in heads for time in choosing.next_times(session.connection, head.queue)]
+        return [time for time in times if time > now_ms()]
+
+    def _has_startable(self, queues: Collection[str], now: int) -> bool:
+        """Ask the gate in a trial, because choosing a job takes it out of its line."""
+        database = self.engine.database
+        choose = functools.partial(choosing.choose, database.connection, queues, "", rivals=(), limit=1, now=now)
+        with database.write(is_trial=True):
+            choice = choose()
+        if choice.seqs or choice.is_cut:
+            return True
+        with database.write():
+            choose()  # lines up the jobs that became due, whose times would hide the later ones from `deadlines`
+        return False
 
 
 class _Ledger(SqlLedger):
