@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from dibs.brokers.sqlite.permissions import open_file
-from dibs.system.fifos import poke as poke  # noqa: PLC0414
+from dibs.system.fifos import poke
 from dibs.system.files import write_at
 
 #: The workers that fit on the board. Further workers are not woken, and rely on polling.

@@ -12,7 +12,6 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.system.fifos import open_fifo as open_fifo  # noqa: PLC0414
 from dibs.system.files import create_private, give_away, give_away_directory
 from dibs.system.identity import user_id
 from dibs.text.commands import shell
