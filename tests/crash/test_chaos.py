@@ -133,7 +133,7 @@ from dibs.tools.chaos.plan import Plan
 
 late = [tasks.work.prepare(0.0) for _ in range(int(sys.argv[1]))]
 
-class Crew(scenario.Crew):
+class Processes(scenario.Processes):
     def end(self):
         super().end()
         if late:
@@ -141,8 +141,8 @@ class Crew(scenario.Crew):
             while not any(info.ready for info in tasks.app.broker.queues([tasks.PLAIN])):
                 pass
 
-scenario.Crew, scenario._COUNT_TIMEOUT = Crew, 0
-sys.exit(scenario.run_chaos(scenario.Options(plan=Plan(seed=7, jobs=5, seconds=5), url=sys.argv[2])))
+scenario.Processes, scenario._COUNT_TIMEOUT = Processes, 0
+sys.exit(scenario.run_chaos(scenario.ChaosOptions(plan=Plan(seed=7, jobs=5, seconds=5), url=sys.argv[2])))
 """
 
 

@@ -53,7 +53,7 @@ def test_a_ttl_policy_does_not_start_a_delayed_job_early(world, rabbit_node, cap
         broker.send([job("a", delay=3600), sent := job("a", delay=2, headers={"h": 1})])
         (delivery,) = receive(consumer, 1)
         arrived = now_ms()
-        until(lambda: "is delayed again" in caplog.text)
+        until(lambda: not consumer.receive(1) and "is delayed again" in caplog.text)  # only with room it subscribes
 
     assert (delivery.message, delivery.returns) == (sent, 0)
     assert arrived >= sent.due - 125
