@@ -96,9 +96,10 @@ def _check_rabbitmq(address: Address) -> None:
 
 
 def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
-    from dibs.brokers.memory import MemoryBroker  # noqa: PLC0415
+    from dibs.brokers.memory.engine import MemoryEngine  # noqa: PLC0415
+    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
 
-    return MemoryBroker()
+    return SqlBroker(MemoryEngine())  # each app has its own database, so it needs no namespace
 
 
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})

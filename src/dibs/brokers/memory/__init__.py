@@ -3,11 +3,3 @@
 `engine.py` and `session.py` implement `dibs.brokers.sql.engine`. `database.py` has the connection and its lock, and
 `notifier.py` wakes workers and the callers that wait for a result.
 """
-
-from dibs.brokers.memory.engine import MemoryEngine
-from dibs.brokers.sql.broker import SqlBroker
-
-
-def MemoryBroker() -> SqlBroker:  # noqa: N802
-    """Return a new, empty broker."""
-    return SqlBroker(MemoryEngine())

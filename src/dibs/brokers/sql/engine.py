@@ -75,6 +75,7 @@ class Engine(Protocol):
 
     def check_storage(self) -> None:
         """See `Broker.check_storage`."""
+        return
 
     def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
         """See `Broker.examine`."""
@@ -129,9 +130,11 @@ class Session(Protocol):
 
     def check(self) -> None:
         """Raise a `BrokerError` if the database was replaced. Writes check this by themselves."""
+        return
 
-    def refuse_deadlock(self, *, is_thorough: bool) -> None:
+    def refuse_deadlock(self, *, is_thorough: bool) -> None:  # noqa: ARG002
         """Raise `BrokerBusy` if a write would wait for the calling thread. A thorough check may be slow."""
+        return
 
     def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
         """Call `delete` with the number of jobs that it may change: `most`, or fewer while space is short."""
@@ -139,6 +142,7 @@ class Session(Protocol):
 
     def erase_deleted(self) -> None:
         """Try to remove the traces of deleted jobs from the storage, now or soon. Call it between transactions."""
+        return
 
     def is_uncertain(self, error: BrokerError) -> bool:  # noqa: ARG002
         """Tell whether a write that raised this error may have committed."""
@@ -204,8 +208,10 @@ class WorkerSession(Session, Protocol):
         """Delete some history if space is short. True: there may be more to delete."""
         return False
 
-    def repair(self, held: Collection[Receipt]) -> None:
+    def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
         """Do a bounded amount of the engine's own upkeep. `held` has the receipts of the worker's jobs."""
+        return
 
-    def count_depths(self, minutes: Collection[Begun]) -> None:
+    def count_depths(self, minutes: Collection[Begun]) -> None:  # noqa: ARG002
         """Count the waiting jobs for the statistics of these minutes, without delaying the worker."""
+        return
