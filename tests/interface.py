@@ -11,9 +11,14 @@ import dibs
 from dibs.cli.main import _parser
 from dibs.dashboard import dashboard
 from dibs.metrics.families import of_queues, of_workers
-from dibs.metrics.tally import OutcomeCounters
 from dibs.otel import instrument
-from dibs.worker.supervisor import health, probes
+
+try:
+    from dibs.metrics.tally import OutcomeCounters
+    from dibs.worker.supervisor import health, probes
+except ImportError:  # the released versions have other names for these internals
+    from dibs.metrics.tally import Tally as OutcomeCounters
+    from dibs.worker import health, probes
 
 
 def interface():
