@@ -21,7 +21,7 @@ from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F4
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process
 
-on_each_engine = on("sqlite")
+on_each_engine = on("memory", "sqlite")
 DEATH = Dead("failed", "boom")
 LIMITED = Keys(limit="api", by="0" * 32, running=9)
 

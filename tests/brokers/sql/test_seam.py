@@ -69,4 +69,4 @@ def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():
         if marks & {getattr(member, "name", None) for member in node.body}
     }
 
-    assert packages - {"memory"} == {"sql", "rabbitmq"}
+    assert packages == {"sql", "rabbitmq"}
