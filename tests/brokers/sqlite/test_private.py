@@ -7,10 +7,11 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.sqlite import worker_session
+from dibs.errors import StoreUnusable
 from dibs.model.selection import EVERY
-from dibs.outcome import Cancelled, Dead, Done, RetryIn
+from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn
 from tests.conformance.asking import a_run
-from tests.support.waiting import job, receive
+from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import SqliteWorld
 
 SECRET = b"s3cr3t!!"
@@ -54,7 +55,9 @@ def test_no_copy_stays_when_rows_move_between_pages(world, count, sizes):
     assert copies(world) == 0
 
 
-@pytest.mark.parametrize("end", ["done", "worker stops", "cancel", "purge", "drop"])
+@pytest.mark.parametrize(
+    "end", ["done", "worker stops", "cancel", "cancel, release", "cancel, stop", "purge", "drop"]
+)
 def test_the_wal_is_erased_while_the_file_stays_open(world, monkeypatch, end):
     monkeypatch.setattr(worker_session, "_ERASE_EVERY", 0.0)
     broker = world.open()
@@ -66,6 +69,12 @@ def test_the_wal_is_erased_while_the_file_stays_open(world, monkeypatch, end):
     match end:
         case "cancel":
             broker.cancel([message.id])
+        case "cancel, release" | "cancel, stop":
+            (running,) = receive(consumer, 1)
+            broker.cancel([message.id])
+            if end == "cancel, release":
+                consumer.settle([(running, Released())])
+            consumer.close()
         case "purge":
             broker.purge("a", state="ready")
         case "drop":
@@ -76,3 +85,23 @@ def test_the_wal_is_erased_while_the_file_stays_open(world, monkeypatch, end):
             consumer.receive(0) if end == "done" else consumer.close()
 
     assert copies(world) == 0
+
+
+def test_finished_jobs_are_pruned_while_a_repair_keeps_failing(world, monkeypatch):
+    broker = world.open()
+    broker.send([message := job("a", SECRET, keep=0.001)])
+    consumer = broker.consume(["a"], limit=1)
+    consumer.settle([(receive(consumer, 1)[0], Done(run=a_run()))])
+
+    def fail(held):
+        raise StoreUnusable("The disk is full.")
+
+    def is_pruned():
+        with pytest.raises(StoreUnusable):
+            consumer.receive(1)
+        return broker.ledger.job(message.id) is None
+
+    monkeypatch.setattr(consumer._session, "repair", fail)
+
+    until(is_pruned)
+    assert broker.ledger.find([message.id]) == {}

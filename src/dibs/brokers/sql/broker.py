@@ -8,7 +8,6 @@ from itertools import islice
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.sql import counts
-from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.dead import BATCH, DeadLetters
 from dibs.brokers.sql.engine import Engine, Session
@@ -165,19 +164,17 @@ class SqlBroker:
         answers: dict[str, CancelAnswer] = dict.fromkeys(ids, "unknown")
         left = list(answers)
 
-        def request(session: Session, most: int) -> tuple[Changes, int]:
+        def request(session: Session, most: int) -> int:
             with transaction(session, self._prefix, size=most * 512) as changing:
                 jobs = self._ownership.own_jobs(session.connection, merges.resolve(session.connection, left[:most]))
                 answered = changing.cancel(jobs)
             answers.update(answered)
-            return changing.changes, most
+            return most
 
         most = BATCH
         while left:
             with self._engine.session() as session:
-                changes, most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
-                if any(event.is_private for event in changes.ended):
-                    session.erase_deleted()
+                most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
             del left[:most]
         return answers
 

@@ -45,3 +45,5 @@ class Changes(msgspec.Struct):
     wakeups: list[tuple[Collection[str], int]] = []
     #: The ids of the workers that must cancel a running job.
     cancelling: set[int] = set()
+    #: A private job is done or cancelled, so its traces must be erased from the storage.
+    has_private_end: bool = False

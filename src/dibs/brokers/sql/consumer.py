@@ -98,8 +98,8 @@ class SqlConsumer:
             return got  # these jobs start before any upkeep, for which `fileno` stays readable
         if session.tend():
             self._look_for_cancels()
+        self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
         session.repair(self._held)
-        self._pruner.prune(is_idle=self._has_room)
         if self._is_unsure and limit > 0:
             session.set_idle(is_idle=True)
         is_idle = session.is_idle()  # then it is woken for every job that this claim misses
@@ -235,8 +235,6 @@ class SqlConsumer:
             ]
         if rivals:
             self._claimer.yield_to(rivals)
-        if recorded.has_private:
-            session.erase_deleted()
         if recorded.uncounted:
             session.count_depths(recorded.uncounted)
         for delivery, _ in mine:

@@ -44,8 +44,6 @@ class Recorded(NamedTuple):
     lost: list[Delivery]
     #: Minutes whose waiting jobs have not been counted yet.
     uncounted: list[history.Begun]
-    #: A private job is done or cancelled.
-    has_private: bool
     #: The queues in which jobs wait for a key, if a key was freed.
     blocked: list[str]
 
@@ -67,6 +65,8 @@ def transaction(
     with session.write(size=size, is_enqueue=is_enqueue):
         yield changing
     session.notify(changing.changes)
+    if changing.changes.has_private_end:
+        session.erase_deleted()
 
 
 class Transaction:
@@ -207,7 +207,8 @@ class Transaction:
         freed = len([each for each, _ in outcomes if KEYS in each.message.headers])
         # A job has up to two keys, and this worker may be idle too.
         blocked = self.wake_blocked(2 * freed + 1) if freed else []
-        return Recorded(lost, uncounted, settlement.has_private, blocked)
+        self.changes.has_private_end |= settlement.has_private
+        return Recorded(lost, uncounted, blocked)
 
     def leave(self, worker: int, most: int = ALL) -> Departure:
         """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
@@ -342,6 +343,7 @@ class Transaction:
         cancels.unindex(self._connection)
         cancelled = self._jobs.cancel_requested(self._connection)
         self._end(_events(cancelled, "cancelled"), deleted=[job.id for job in cancelled if job.keep <= 0])
+        self.changes.has_private_end |= any(job.private for job in cancelled)
         cancels.delete_resolved(self._connection)
 
     def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
