@@ -46,7 +46,7 @@ from dibs.text import migration_hints, notices
 from dibs.text.commands import command
 
 if TYPE_CHECKING:
-    from dibs.client.deferred import Transactions
+    from dibs.client.deferred import FrameworkTransactions
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
     from dibs.outcome import Outcome
@@ -82,7 +82,7 @@ class Dibs:
     """
 
     #: Set by `dibs.django`, so that writes follow Django's transactions.
-    _transactions: Transactions | None = None
+    _transactions: FrameworkTransactions | None = None
 
     @migration_hints.explain_options
     def __init__(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
+from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
 from dibs.tools.demo.timeline import PLAIN, TextTimeline, text_of
 from dibs.tools.demo.verdict import FinalState, judge
 from dibs.tools.harness.event_log import Event
@@ -13,7 +13,7 @@ from dibs.tools.harness.table import Line, table
 
 SENT = (Sent("A", 1.0, 9.0), Sent("B", 2.0, 9.0), Sent("C", 3.0, 9.0), Sent("D", 1.0, 12.5))
 #: Worker 2 is killed in the middle of C, while worker 1 has nothing to do and worker 3 is busy.
-HISTORY = History(
+HISTORY = DemoHistory(
     sent=SENT,
     ready={1: 10.0, 2: 10.0, 3: 10.0},
     runs=(
@@ -28,11 +28,11 @@ HISTORY = History(
 IN_ORDER = FinalState(left=0, is_tree_gone=True, is_orderly=True)
 
 
-def draw(history: History, *, width: int = 62) -> list[str]:
+def draw(history: DemoHistory, *, width: int = 62) -> list[str]:
     return [text_of(line) for line in TextTimeline(history, width=width).lines()]
 
 
-def verdict(history: History, ending: FinalState = IN_ORDER) -> dict[str, Line]:
+def verdict(history: DemoHistory, ending: FinalState = IN_ORDER) -> dict[str, Line]:
     return {line.name: line for line in judge(history, ending, restart_limit=0.5)}
 
 

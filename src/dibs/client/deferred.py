@@ -21,7 +21,7 @@ from dibs.schedules.records import Record
 T = TypeVar("T")
 
 
-class Transaction(Protocol):
+class FrameworkTransaction(Protocol):
     """The open transaction of one thread. A rollback, also to a savepoint, makes it forget its part."""
 
     def defer(
@@ -43,10 +43,10 @@ class Transaction(Protocol):
         ...
 
 
-class Transactions(Protocol):
+class FrameworkTransactions(Protocol):
     """The transactions of a framework."""
 
-    def current(self) -> Transaction | None:
+    def current(self) -> FrameworkTransaction | None:
         """Return the calling thread's open transaction."""
         ...
 
@@ -63,7 +63,7 @@ class DeferredBroker:
         declared: returns it with the app's queues declared.
     """
 
-    def __init__(self, broker: Broker, declared: Callable[[], Broker], transaction: Transaction) -> None:
+    def __init__(self, broker: Broker, declared: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
         self._broker = broker
         self._declared = declared
         self._transaction = transaction
@@ -140,7 +140,7 @@ class DeferredBroker:
 
 
 class _Gate:
-    def __init__(self, broker: Callable[[], Broker], transaction: Transaction) -> None:
+    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
         self._broker = broker
         self._transaction = transaction
 
@@ -152,7 +152,7 @@ class _Gate:
 
 
 class _Schedules:
-    def __init__(self, broker: Callable[[], Broker], transaction: Transaction) -> None:
+    def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:
         self._broker = broker
         self._transaction = transaction
 

@@ -27,7 +27,7 @@ from dibs.django.config import (
 from dibs.django.connections import ConnectionScope
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
-from dibs.django.transactions import Transactions
+from dibs.django.transactions import AtomicBlocks
 
 log = logging.getLogger("dibs.producer")
 
@@ -43,7 +43,7 @@ class DjangoApp(Dibs):
         self.awaits_settings = are_settings_loading()
         #: The part of the settings that the app got if `settings.py` needed more than hooks.
         self.early_config: Config | None = None
-        self.transactions = self._transactions = Transactions(lambda: self.config.database, self._is_shared)
+        self.transactions = self._transactions = AtomicBlocks(lambda: self.config.database, self._is_shared)
         #: The commit callback of each Django task that was enqueued in an open transaction. A rollback discards it.
         self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._accepts_schedules = True

@@ -24,14 +24,14 @@ log = logging.getLogger("dibs.producer")
 _OUTAGES = (BrokerUnavailable, BrokerBusy, HandoverUncertain)
 
 
-class Transactions:
+class AtomicBlocks:
     """The transactions that one app follows."""
 
     def __init__(self, database: Callable[[], str | None], is_shared: Callable[[], bool]) -> None:
         self._database = database
         self._is_shared = is_shared
 
-    def open(self) -> Transaction | None:
+    def open(self) -> AtomicBlock | None:
         """Return the calling thread's open transaction, which may be that of a `TestCase`."""
         if (database := self._database()) is None or not (connection := connections[database]).in_atomic_block:
             return None
@@ -39,11 +39,11 @@ class Transactions:
             connection.dibs_transactions = {}
             _rescue_callbacks(connection)
         if self not in connection.dibs_transactions:
-            connection.dibs_transactions[self] = Transaction(connection, self._is_shared)
-        transaction: Transaction = connection.dibs_transactions[self]
+            connection.dibs_transactions[self] = AtomicBlock(connection, self._is_shared)
+        transaction: AtomicBlock = connection.dibs_transactions[self]
         return transaction
 
-    def current(self) -> Transaction | None:
+    def current(self) -> AtomicBlock | None:
         """Return the open transaction, unless it is only that of a `TestCase`, which never commits."""
         transaction = self.open()
         blocks = transaction.connection.atomic_blocks if transaction else ()
@@ -63,7 +63,7 @@ class Transactions:
         return await sync_to_async(call_and_close, thread_sensitive=False)()
 
 
-class Transaction:
+class AtomicBlock:
     """One app's writes in the present transaction of one connection.
 
     Only Django holds the callbacks, so they disappear here when a rollback discards them.
@@ -135,7 +135,7 @@ class _Callback:
 
     def __init__(
         self,
-        owner: Transaction,
+        owner: AtomicBlock,
         call: Callable[[], object],
         report: Callable[[], None] | None = None,
         changes: Sequence[Any] = (),

@@ -8,7 +8,7 @@ from dibs.schedules.records import Record
 
 KINDS = ("skipping", "unserved", "unknown-task", "refused")
 
-#: A slow job may skip a few ticks. So many in a row, or skipping for so many ms, is a stall.
+#: A slow job may skip a few ticks. A stall begins at this number of skips in a row, or after this time in ms.
 _SKIPS, _SKIPPING_FOR = 5, 600_000
 
 

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.settlement import Settlement
+from dibs.brokers.rabbitmq.queues.settlement import Acknowledger
 from dibs.errors import AccessRefused, DibsError
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.support.proxy import Proxy
@@ -136,7 +136,7 @@ def test_an_owner_is_woken_when_it_released_something(world: RabbitWorld, monkey
     consumer = broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
     consumer.receive(0)
-    monkeypatch.setattr(Settlement, "settle", lambda *_: None)  # so that it does not come back, which wakes too
+    monkeypatch.setattr(Acknowledger, "settle", lambda *_: None)  # so that it does not come back, which wakes too
 
     consumer.settle([(delivery, Released())])
 

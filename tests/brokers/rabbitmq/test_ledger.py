@@ -39,7 +39,7 @@ from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
 from dibs.brokers.rabbitmq.queues import outcomes
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import Session
+from dibs.brokers.rabbitmq.queues.held import ChannelSession
 from dibs.brokers.url import parse
 from dibs.errors import BadURL, BrokerError, LedgerUnavailable
 from dibs.ledger.job_info import Note, Progress
@@ -453,7 +453,7 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
     calls.spy(
         monkeypatch, journal_of(broker)._publisher, "_on_answer", lambda record, _: len(entries.decode(record.body))
     )
-    calls.spy(monkeypatch, Session, "acknowledge", lambda _, holds: len(holds))
+    calls.spy(monkeypatch, ChannelSession, "acknowledge", lambda _, holds: len(holds))
 
     consumer.settle([(delivery, Done(b"1")) for delivery in by_id.values()])
     consumer.close()

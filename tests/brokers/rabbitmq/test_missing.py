@@ -14,7 +14,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Consumer, Queue
 from dibs.brokers.rabbitmq.queues import subscription
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
-from dibs.brokers.rabbitmq.queues.held import Session
+from dibs.brokers.rabbitmq.queues.held import ChannelSession
 from dibs.errors import BrokerError
 from dibs.model.backoff import Backoff
 from dibs.outcome import Done
@@ -36,7 +36,7 @@ def quick_retries(monkeypatch):
     monkeypatch.setattr(subscription, "_BACKOFF", Backoff(first=0.1, limit=8))
 
 
-def session(consumer: Consumer) -> Session | None:
+def session(consumer: Consumer) -> ChannelSession | None:
     """Return the channel by which it has its jobs, with what is held there."""
     assert isinstance(consumer, RabbitConsumer)
     return consumer._receiver._subscriptions["a"].session

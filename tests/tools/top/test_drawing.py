@@ -12,7 +12,7 @@ from dibs.tools.top.cells import StyledLine, plain, width_of
 from dibs.tools.top.drawing import draw, share, snapshot
 from dibs.tools.top.snapshot import Rates, TopSnapshot
 from dibs.tools.top.terminal import STYLES
-from dibs.tools.top.view import Cursor, Operation, UiState, View
+from dibs.tools.top.view import Operation, RowSelection, UiState, View
 from dibs.tools.top.wording import moment
 from tests.tools.top.views import NOW, busy, failure, queue, running, worker
 
@@ -123,7 +123,7 @@ def test_wide_signs_take_two_columns_and_accents_none() -> None:
 
 
 def test_the_chosen_row_is_in_sight_and_the_title_says_where_there_are_more() -> None:
-    view = crowd(state=UiState(pane="failures", cursors={"failures": Cursor("dead-50", 50)}))
+    view = crowd(state=UiState(pane="failures", cursors={"failures": RowSelection("dead-50", 50)}))
 
     shown = text_of(draw(view, 80, 24))
 
@@ -133,7 +133,7 @@ def test_the_chosen_row_is_in_sight_and_the_title_says_where_there_are_more() ->
 
 
 def test_a_row_that_is_gone_leaves_its_place_to_the_next_one() -> None:
-    view = busy(state=UiState(pane="failures", cursors={"failures": Cursor("gone", 1)}))
+    view = busy(state=UiState(pane="failures", cursors={"failures": RowSelection("gone", 1)}))
 
     assert "job dead-2" in text_of(draw(view, 80, 24))
 

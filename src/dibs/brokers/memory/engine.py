@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 
 from dibs.brokers.contract import Capabilities
 from dibs.brokers.memory.database import Database
-from dibs.brokers.memory.notifier import Notifier
+from dibs.brokers.memory.notifier import MemoryNotifier
 from dibs.brokers.memory.session import MemorySession, MemoryWorkerSession
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Engine
@@ -55,7 +55,7 @@ class MemoryEngine(Engine):
 
     def __init__(self, database: Database | None = None, on_commit: Callable[[Changes], None] | None = None) -> None:
         self.database = database or Database()
-        self.notifier = Notifier(self.database, on_commit)
+        self.notifier = MemoryNotifier(self.database, on_commit)
         self._session = MemorySession(self.database, self.notifier)
 
     @contextmanager

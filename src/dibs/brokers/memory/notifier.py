@@ -16,7 +16,7 @@ from dibs.system.polling import Waker
 _FORGOTTEN = Ending(status="forgotten")
 
 
-class Mailbox:
+class WorkerSignals:
     """The part of a worker that other threads use."""
 
     def __init__(self) -> None:
@@ -25,12 +25,12 @@ class Mailbox:
         self.has_cancels = False
 
 
-class Notifier:
+class MemoryNotifier:
     """The database's lock guards it. See `MemoryEngine` for the arguments."""
 
     def __init__(self, database: Database, on_commit: Callable[[Changes], None] | None) -> None:
         #: By the worker's id. A mailbox is removed before it is closed, as another file may get its descriptor.
-        self.mailboxes: dict[int, Mailbox] = {}
+        self.mailboxes: dict[int, WorkerSignals] = {}
         #: By the job's id.
         self.watchers: dict[str, list[Future[Ending | None]]] = {}
         self._database = database

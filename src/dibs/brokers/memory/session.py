@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from dibs.brokers.memory.database import Database
-from dibs.brokers.memory.notifier import Mailbox, Notifier
+from dibs.brokers.memory.notifier import MemoryNotifier, WorkerSignals
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session, WorkerSession
@@ -62,7 +62,7 @@ class OrderedJobTable(SqliteJobTable):
 class MemorySession(Session):
     """See `Session`. Thread-safe."""
 
-    def __init__(self, database: Database, notifier: Notifier, jobs: JobTable = JOBS) -> None:
+    def __init__(self, database: Database, notifier: MemoryNotifier, jobs: JobTable = JOBS) -> None:
         self._database = database
         self._notifier = notifier
         self._jobs = jobs
@@ -103,14 +103,14 @@ class MemoryWorkerSession(MemorySession, WorkerSession):
     """See `WorkerSession`. It always counts as idle, and is woken for all new work."""
 
     def __init__(
-        self, database: Database, notifier: Notifier, queues: Sequence[str], jobs: JobTable | None = None
+        self, database: Database, notifier: MemoryNotifier, queues: Sequence[str], jobs: JobTable | None = None
     ) -> None:
         super().__init__(database, notifier, jobs or OrderedJobTable(queues))
         self._has_several_queues = len(queues) > 1
         with transaction(self) as changing:
             changing.add_queues(queues)
             self.id, _ = workers.register(self.connection, queues, started=now_ms())
-            self._mailbox = notifier.mailboxes[self.id] = Mailbox()
+            self._mailbox = notifier.mailboxes[self.id] = WorkerSignals()
         self.is_open = True
 
     def fileno(self) -> int:

@@ -19,7 +19,7 @@ from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.settlement import Finished, Receipt, Settlement
+from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import DUE, PARKED
@@ -112,7 +112,7 @@ _FINISH = _DONE + "WHERE seq = ? AND receipt = ?"
 #: The same for jobs that differ only in `seq`, and the number of jobs from which it is faster.
 _FINISH_ALIKE = _DONE + "WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"  # noqa: S608
 _ALIKE = 4
-_all_but_seq = attrgetter(*(name for name in Finished.__struct_fields__ if name != "seq"))
+_all_but_seq = attrgetter(*(name for name in FinishedRow.__struct_fields__ if name != "seq"))
 _CANCEL = """
 UPDATE dibs_jobs SET state = 5, receipt = NULL, started = ?, ended = ?, worker = ?, note = ?
 WHERE seq = ? AND receipt = ?
@@ -344,14 +344,14 @@ def _insertion(count: int) -> str:
     return f"{INSERT_PLAIN} VALUES " + ", ".join(f"({plain_values(index)})" for index in range(count))
 
 
-def _finish(connection: Connection, finished: list[Finished]) -> int:
+def _finish(connection: Connection, finished: list[FinishedRow]) -> int:
     """Record jobs that are done, and return how many were held.
 
     This cost matters only for jobs that take less than a millisecond. Most of those have the same times and result as
     their neighbours, and recording them together takes a third of the time.
     """
     found = 0
-    single: list[Finished] = []
+    single: list[FinishedRow] = []
     for values, group in groupby(finished, _all_but_seq):
         alike = list(group)
         if len(alike) < _ALIKE:

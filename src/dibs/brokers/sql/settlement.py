@@ -21,7 +21,7 @@ Receipt = tuple[int, int]
 Settled = Sequence[tuple[Delivery, Outcome]]
 
 
-class Finished(msgspec.Struct, gc=False):
+class FinishedRow(msgspec.Struct, gc=False):
     """A job that is done and kept."""
 
     started: int | None
@@ -42,7 +42,7 @@ class Settlement:
         self._now = now_ms()
         self.count = len(outcomes)
         # For `JobTable.settle`. Each delivery is in exactly one of these five.
-        self.finished: list[Finished] = []
+        self.finished: list[FinishedRow] = []
         #: Start, end, worker, note and receipt.
         self.cancelled: list[tuple[Any, ...]] = []
         #: Start, end, worker, reason, error, crashes and receipt.
@@ -75,7 +75,9 @@ class Settlement:
             if isinstance(outcome, Done) and (run := outcome.run) is not None and not run.log:
                 message = delivery.message
                 if message.keep > 0 and not message.is_private and len(message.body) <= BODY_BYTES:
-                    finish(Finished(run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt))
+                    finish(
+                        FinishedRow(run.started, run.ended, worker, outcome.note, outcome.result, *delivery.receipt)
+                    )
                     end(JobEnded(message.id, prefix + message.queue, "done", message.headers, False))
                     continue
             self._add(delivery, outcome)
@@ -120,7 +122,7 @@ class Settlement:
         elif len(message.body) > BODY_BYTES:
             note = note or body_note(len(message.body))
             self.emptied.append(delivery)
-        self.finished.append(Finished(*self._times(run), note, result, *delivery.receipt))
+        self.finished.append(FinishedRow(*self._times(run), note, result, *delivery.receipt))
 
     def _is_kept(self, delivery: Delivery, run: Run | None) -> bool:
         """Tell whether a done or cancelled job is kept, and list the parts of it that are not."""

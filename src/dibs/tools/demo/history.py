@@ -38,7 +38,7 @@ class DemoRun(msgspec.Struct, frozen=True):
     end: float | None
 
 
-class History(msgspec.Struct, frozen=True):
+class DemoHistory(msgspec.Struct, frozen=True):
     """Everything that is known at the end of the demo."""
 
     sent: Sequence[Sent]
@@ -176,7 +176,7 @@ class History(msgspec.Struct, frozen=True):
         return high
 
 
-def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> History:
+def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> DemoHistory:
     """Build the history from `events`, which are in order of time."""
     ready: dict[int, float] = {}
     runs: list[DemoRun] = []
@@ -189,7 +189,7 @@ def collect(sent: Sequence[Sent], events: Sequence[Event], kill: Kill) -> Histor
             case "end":
                 index = _find(runs, event)
                 runs[index] = msgspec.structs.replace(runs[index], end=event.at)
-    return History(sent, ready, runs, kill)
+    return DemoHistory(sent, ready, runs, kill)
 
 
 def _find(runs: Sequence[DemoRun], event: Event) -> int:

@@ -21,7 +21,7 @@ from dibs.model.url import of_file
 from dibs.system.processes import is_running, open_paths
 from dibs.system.signals import HANG_UP
 from dibs.tools.demo.fleet import Fleet
-from dibs.tools.demo.history import DemoRun, History, Kill, Sent, collect
+from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
 from dibs.tools.demo.tasks import NAMESPACE, QUEUE, app, work
 from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
 from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
@@ -186,7 +186,7 @@ class _Play:
         self._fleet.kill(victim.worker)
         self._say(f"worker {victim.worker} killed (SIGKILL) in the middle of job {VICTIM}")
 
-    def _is_time_to_kill(self, now: History) -> bool:
+    def _is_time_to_kill(self, now: DemoHistory) -> bool:
         moment = time.monotonic()
         victim = _victim(now)
         if victim is None or moment - victim.start < _VICTIM_AGE:
@@ -201,11 +201,11 @@ class _Play:
         moment = time.monotonic()
         self._sent += [Sent(job, seconds, moment) for job, seconds in batch.items()]
 
-    def _now(self) -> History:
+    def _now(self) -> DemoHistory:
         self._events = sorted(self._events + self._evidence.news(), key=lambda event: event.at)
         return collect(self._sent, self._events, self._kill)
 
-    def _wait(self, is_true: Callable[[History], bool], otherwise: str) -> None:
+    def _wait(self, is_true: Callable[[DemoHistory], bool], otherwise: str) -> None:
         deadline = time.monotonic() + _TIMEOUT
         while not is_true(now := self._now()):
             if time.monotonic() > deadline:
@@ -255,7 +255,7 @@ class _Play:
     def _say(self, text: str) -> None:
         self._screen.line(("  · " if self._screen.has_drawing else "  - ", "2"), text)
 
-    def _show_progress(self, now: History) -> None:
+    def _show_progress(self, now: DemoHistory) -> None:
         columns = 24
         total = len(FIRST_BATCH) + len(SECOND_BATCH)
         filled = round(columns * len(now.done) / total)
@@ -289,7 +289,7 @@ class _Play:
         return not broken
 
 
-def _victim(now: History) -> DemoRun | None:
+def _victim(now: DemoHistory) -> DemoRun | None:
     return next((run for run in now.runs if run.job == VICTIM and run.end is None), None)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from dibs.tools.demo.history import DemoRun, History
+from dibs.tools.demo.history import DemoHistory, DemoRun
 from dibs.tools.harness.screen import Span
 
 _LABEL = 11
@@ -42,7 +42,7 @@ PLAIN = Glyphs("=", "|", "-", ".", "^", "v", "X", "-", "+", "+", "-")
 class TextTimeline:
     """A history, drawn `width` columns wide."""
 
-    def __init__(self, history: History, *, width: int, glyphs: Glyphs = DRAWN) -> None:
+    def __init__(self, history: DemoHistory, *, width: int, glyphs: Glyphs = DRAWN) -> None:
         self._history = history
         self._glyphs = glyphs
         self._columns = width - _LABEL - 1

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from dibs.tools.demo.history import History
+from dibs.tools.demo.history import DemoHistory
 from dibs.tools.harness.table import Line
 
 #: Seconds within which a dead worker's job must restart if a slot is free (P3). On RabbitMQ the guarantee has no
@@ -26,7 +26,7 @@ class FinalState(msgspec.Struct, frozen=True):
     is_orderly: bool
 
 
-def judge(history: History, ending: FinalState, *, restart_limit: float) -> list[Line]:
+def judge(history: DemoHistory, ending: FinalState, *, restart_limit: float) -> list[Line]:
     """Return the table."""
     return [
         _sent(history),
@@ -41,7 +41,7 @@ def judge(history: History, ending: FinalState, *, restart_limit: float) -> list
     ]  # fmt: skip
 
 
-def _sent(history: History) -> Line:
+def _sent(history: DemoHistory) -> Line:
     early = sum(sent.at < history.begin for sent in history.sent)
     return Line(
         "enqueued",
@@ -50,7 +50,7 @@ def _sent(history: History) -> Line:
     )
 
 
-def _twice(history: History) -> Line:
+def _twice(history: DemoHistory) -> Line:
     cut = history.cut
     if cut is None:
         return Line("run twice", str(len(history.twice)), "the kill hit no job", is_kept=False)
@@ -61,7 +61,7 @@ def _twice(history: History) -> Line:
     return Line("run twice", str(len(history.twice)), note, history.twice == [cut.job])
 
 
-def _restart(history: History, limit: float) -> Line:
+def _restart(history: DemoHistory, limit: float) -> Line:
     name = "kill to rerun"
     if history.again is None or history.restart is None or history.handover is None:
         return Line(name, "never", is_kept=False)
@@ -71,7 +71,7 @@ def _restart(history: History, limit: float) -> Line:
     return Line(name, _ms(history.restart), f"{note}; limit {_ms(limit)}", history.handover <= limit)
 
 
-def _makespan(history: History) -> Line:
+def _makespan(history: DemoHistory) -> Line:
     above = (history.makespan / history.ideal - 1) * 100
     note = f"{above:.1f} % above the ideal, {history.ideal:.2f} s (a lower bound)"
     return Line("total time", f"{history.makespan:.2f} s", note)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dibs.client.terms import parse_search
 from dibs.errors import BadOption
 from dibs.tools.top.panes import Row
-from dibs.tools.top.view import PANES, Cursor, Operation, Pane, UiState
+from dibs.tools.top.view import PANES, Operation, Pane, RowSelection, UiState
 
 #: The number of rows that a key moves the cursor. The caller supplies the size of a page.
 _MOVES = {"up": -1, "k": -1, "down": 1, "j": 1}
@@ -108,4 +108,4 @@ def _move(state: UiState, key: str, rows: Sequence[Row], page: int) -> UiState:
 
 
 def _choose(state: UiState, rows: Sequence[Row], place: int) -> UiState:
-    return replace(state, cursors={**state.cursors, state.pane: Cursor(rows[place].key, place)})
+    return replace(state, cursors={**state.cursors, state.pane: RowSelection(rows[place].key, place)})

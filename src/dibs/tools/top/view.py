@@ -26,7 +26,7 @@ class Operation(msgspec.Struct, frozen=True):
     name: str = ""
 
 
-class Cursor(msgspec.Struct, frozen=True):
+class RowSelection(msgspec.Struct, frozen=True):
     """The selected row of a pane: the row with this key or, if that is gone, the row at this index."""
 
     key: str = ""
@@ -43,7 +43,7 @@ class UiState(msgspec.Struct, frozen=True):
     """The state that keys change."""
 
     pane: Pane = "queues"
-    cursors: Mapping[Pane, Cursor] = {}
+    cursors: Mapping[Pane, RowSelection] = {}
     #: The operation that awaits confirmation.
     question: Operation | None = None
     is_help: bool = False
@@ -55,9 +55,9 @@ class UiState(msgspec.Struct, frozen=True):
     said: str = ""
     is_quitting: bool = False
 
-    def cursor(self, pane: Pane) -> Cursor:
+    def cursor(self, pane: Pane) -> RowSelection:
         """Return the cursor of a pane."""
-        return self.cursors.get(pane, Cursor())
+        return self.cursors.get(pane, RowSelection())
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):

@@ -77,7 +77,7 @@ class HeldMessage:
 
     def __init__(self, key: Key | None, generation: int = 0) -> None:
         self.key = key
-        self.session: Session | None = None
+        self.session: ChannelSession | None = None
         self.tag = 0
         #: The generation of the subscription that delivered it.
         self.generation = generation
@@ -97,7 +97,7 @@ class HeldMessage:
         self.follow_ups: Sequence[Replacement] = ()
 
 
-class Session:
+class ChannelSession:
     """One channel and its unacknowledged messages."""
 
     def __init__(self, channel: Channel, *, memory: int, is_lease: bool = False) -> None:

@@ -27,12 +27,12 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.early import EarlyArrivals
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT, RoundRobin
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, Session, key_of
+from dibs.brokers.rabbitmq.queues.held import ChannelSession, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.requeues import add_earlier
-from dibs.brokers.rabbitmq.queues.settlement import Settlement
+from dibs.brokers.rabbitmq.queues.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.subscription import Subscription, serve_apart
 from dibs.brokers.rabbitmq.queues.topology import Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
@@ -90,7 +90,7 @@ class Receiver:
         #: Is called on the I/O thread after each change of `control`.
         self.on_control: Callable[[], object] = bool
         self.mailbox: Mailbox = Mailbox(self.control)
-        self.settlement = Settlement(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
+        self.settlement = Acknowledger(topology.names, producer, self.mailbox, memory=self.limit * len(self.queues))
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
         self.roll = None if streams is None else Presence(streams, lambda answer: producer().notify(answer))
         self._long_runs = LongRuns(self.worker, lambda: self.mailbox.taken().values(), self.write)
@@ -128,7 +128,7 @@ class Receiver:
         records: Sequence[tuple[HeldMessage, Replacement]],
         released: Sequence[tuple[HeldMessage, Message]],
     ) -> None:
-        """Pass outcomes to the I/O thread. See `Settlement.settle`."""
+        """Pass outcomes to the I/O thread. See `Acknowledger.settle`."""
         self.link.post(self.settlement.settle, done, records, released)
         if released:  # the worker must report its new room: the subscriptions may have ended
             self.mailbox.wake()
@@ -219,7 +219,7 @@ class Receiver:
         if not self._starting:
             self._tell(self._refusal(subscription) if all(map(self._refusal, self._subscriptions.values())) else None)
 
-    def on_arrivals(self, subscription: Subscription, session: Session, batch: Sequence[RawDelivery]) -> None:
+    def on_arrivals(self, subscription: Subscription, session: ChannelSession, batch: Sequence[RawDelivery]) -> None:
         """Pass a batch of deliveries to the worker, and wake it once."""
         arrived: list[Delivery] = []
         for queue, generation, tag, is_redelivered, properties, body in batch:
@@ -247,7 +247,7 @@ class Receiver:
             if self._pickup_timer is None:
                 self._pickup_timer = asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup)
 
-    def on_closed(self, session: Session, reason: Exception) -> bool:
+    def on_closed(self, session: ChannelSession, reason: Exception) -> bool:
         """Forget the deliveries of a closed channel that the worker has not taken. See `Subscriber.on_closed`."""
         untaken = self.mailbox.withdraw(lambda delivery: delivery.receipt.session is session)
         self.settlement.lose(session, {delivery.receipt for delivery in untaken})

@@ -27,10 +27,10 @@ from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS, Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Session, key_of
+from dibs.brokers.rabbitmq.queues.held import ChannelSession, HeldMessage, key_of
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.requeues import copy_of
-from dibs.brokers.rabbitmq.queues.settlement import Settlement
+from dibs.brokers.rabbitmq.queues.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, QUORUM, Topology
 from dibs.model.message import Message
 
@@ -56,7 +56,7 @@ class Renewal:
     """Renews one consumer's deliveries. Runs on its I/O thread."""
 
     def __init__(
-        self, topology: Topology, settlement: Settlement, producer: Callable[[], Producer], location: str
+        self, topology: Topology, settlement: Acknowledger, producer: Callable[[], Producer], location: str
     ) -> None:
         self.interval = _INTERVAL
         self._topology = topology
@@ -233,7 +233,7 @@ class Renewal:
             self._settlement.expected.expect(key_of(message, put), hold)
         return PublishBatch(envelopes, nonce=nonce, queues=frozenset())
 
-    async def _bring(self, batch: PublishBatch, session: Session, queues: Iterable[str]) -> int:
+    async def _bring(self, batch: PublishBatch, session: ChannelSession, queues: Iterable[str]) -> int:
         """Publish copies while consuming the lease queues. Return how many arrived."""
         raw, strange, count, are_here = session.channel.raw, list[int](), 0, asyncio.Event()
 
@@ -279,13 +279,13 @@ class Renewal:
         finally:
             producer.recall(batch)
 
-    def _on_session_closed(self, session: Session, reason: Exception) -> None:
+    def _on_session_closed(self, session: ChannelSession, reason: Exception) -> None:
         """Expect a lost channel's copies, which return through their work queue."""
         self._leave(session)
         self._settlement.lose(session, ())
         self.learn(reason, is_lease=True)
 
-    def _leave(self, session: Session) -> None:
+    def _leave(self, session: ChannelSession) -> None:
         """Mark the lease queues to which this session's messages return."""
         if session.is_lease:
             self._astray.update(hold.key[0] for hold in session.open.values() if hold.key is not None)

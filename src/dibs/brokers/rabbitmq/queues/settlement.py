@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Key, Replacement, Session
+from dibs.brokers.rabbitmq.queues.held import ChannelSession, HeldMessage, Key, Replacement
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.outcomes import OutcomeWriter
 from dibs.brokers.rabbitmq.queues.producer import Producer
@@ -25,7 +25,7 @@ from dibs.model.message import Message
 _log = logging.getLogger("dibs.rabbitmq")
 
 
-class Settlement:
+class Acknowledger:
     """Owns the unacknowledged messages of one consumer."""
 
     def __init__(self, names: Names, producer: Callable[[], Producer], mailbox: Mailbox, *, memory: int) -> None:
@@ -33,7 +33,7 @@ class Settlement:
         self._mailbox = mailbox
         self._memory = memory
         self._background = BackgroundTasks()
-        self.sessions: list[Session] = []
+        self.sessions: list[ChannelSession] = []
         self.expected = Redeliveries(memory)
         self.returns = RequeueCounter()
         self.republisher = Republisher(names, producer, self._on_stored, self._on_skipped)
@@ -41,9 +41,9 @@ class Settlement:
             producer, self._acknowledge, lambda: sum(len(session.open) for session in self.sessions)
         )
 
-    def open_session(self, channel: Channel, *, is_lease: bool = False) -> Session:
+    def open_session(self, channel: Channel, *, is_lease: bool = False) -> ChannelSession:
         """Start tracking the messages of a channel."""
-        session = Session(channel, memory=self._memory, is_lease=is_lease)
+        session = ChannelSession(channel, memory=self._memory, is_lease=is_lease)
         self.sessions.append(session)
         return session
 
@@ -71,7 +71,7 @@ class Settlement:
 
         A copy is published if a requeue could be mistaken for a death, or would leave the message in a lease queue.
         """
-        returned: dict[Session, list[HeldMessage]] = {}
+        returned: dict[ChannelSession, list[HeldMessage]] = {}
         for hold, message in released:
             session = hold.session
             if message.is_suspect or (session is not None and session.is_lease):
@@ -86,7 +86,7 @@ class Settlement:
         for session, holds in returned.items():
             session.requeue(holds)
 
-    def lose(self, session: Session, untaken: Collection[HeldMessage]) -> None:
+    def lose(self, session: ChannelSession, untaken: Collection[HeldMessage]) -> None:
         """Expect the redelivery of a closed channel's messages, except those that the worker never took."""
         if session not in self.sessions:
             return  # it was empty and about to be closed
@@ -105,7 +105,9 @@ class Settlement:
                 self.republisher.suspend(hold)
                 self.outcomes.suspend(hold)
 
-    def recognise(self, key: Key | None, session: Session, tag: int, generation: int, returns: int | None) -> bool:
+    def recognise(
+        self, key: Key | None, session: ChannelSession, tag: int, generation: int, returns: int | None
+    ) -> bool:
         """Adopt a delivery if its job is running or finished here. Return False if the job must run.
 
         `returns` is the server's delivery count.
@@ -142,7 +144,7 @@ class Settlement:
         taken = self._mailbox.taken()
         return recorded + [(hold, taken[hold].message) for hold in holds if hold in taken]
 
-    def close_if_done(self, session: Session) -> None:
+    def close_if_done(self, session: ChannelSession) -> None:
         """End a lease session whose messages are all gone."""
         if session.is_lease and not (session.open or session.is_filling) and session in self.sessions:
             self.sessions.remove(session)
@@ -175,7 +177,7 @@ class Settlement:
             self.outcomes.add(unrecorded)
 
     def _acknowledge(self, holds: Iterable[HeldMessage]) -> None:
-        by_session: dict[Session | None, list[HeldMessage]] = {}
+        by_session: dict[ChannelSession | None, list[HeldMessage]] = {}
         for hold in holds:
             if hold.follow_ups and hold.session is not None:
                 hold.replacement, *hold.follow_ups = hold.follow_ups
@@ -199,7 +201,7 @@ class Settlement:
             self.returns.leave(hold, is_requeue=True)
             hold.session.requeue([hold])
 
-    def _expect_acknowledged(self, session: Session) -> None:
+    def _expect_acknowledged(self, session: ChannelSession) -> None:
         for key in session.acknowledged:
             over = HeldMessage(key)
             over.is_over = True

@@ -21,9 +21,9 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.deliveries import DeliveryReader, RawDelivery
-from dibs.brokers.rabbitmq.queues.held import Session
+from dibs.brokers.rabbitmq.queues.held import ChannelSession
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
-from dibs.brokers.rabbitmq.queues.settlement import Settlement
+from dibs.brokers.rabbitmq.queues.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.topology import LONG_RUN, Topology
 from dibs.errors import BrokerUnavailable, DibsError
 from dibs.model.backoff import Backoff
@@ -44,7 +44,7 @@ _CLOSED = "The server closed a consumer's channel and will redeliver its jobs. q
 class Subscriber(Protocol):
     """The object that all subscriptions of a consumer deliver to."""
 
-    settlement: Settlement
+    settlement: Acknowledger
     mailbox: Mailbox
     #: Limits the number of test connections.
     trials: asyncio.Semaphore
@@ -63,11 +63,11 @@ class Subscriber(Protocol):
         """Note that the subscription's `error` has changed."""
         ...
 
-    def on_arrivals(self, subscription: Subscription, session: Session, batch: Sequence[RawDelivery]) -> None:
+    def on_arrivals(self, subscription: Subscription, session: ChannelSession, batch: Sequence[RawDelivery]) -> None:
         """Take deliveries."""
         ...
 
-    def on_closed(self, session: Session, reason: Exception) -> bool:
+    def on_closed(self, session: ChannelSession, reason: Exception) -> bool:
         """Note that a session's channel closed. Return whether the consumer timeout was the cause."""
         ...
 
@@ -77,7 +77,7 @@ class Subscription:
 
     def __init__(self, queue: str, topology: Topology, receiver: Subscriber) -> None:
         self.queue = queue
-        self.session: Session | None = None
+        self.session: ChannelSession | None = None
         #: Why the queue is unavailable.
         self.error: Exception | None = None
         #: Rises with each `unsubscribe`. A delivery carries the number under which it was requested.
@@ -204,7 +204,7 @@ class Subscription:
                 connection.abort()
         self._needs_trial = False
 
-    async def _open(self, connection: Connection) -> tuple[Session, DeliveryReader]:
+    async def _open(self, connection: Connection) -> tuple[ChannelSession, DeliveryReader]:
         channel = await Channel.open(connection)
         if channel.reason is not None:
             raise channel.reason
@@ -213,7 +213,7 @@ class Subscription:
         channel.raw.add_on_cancel_callback(self._on_cancelled)
         return session, DeliveryReader(channel, functools.partial(self._on_arrivals, session))
 
-    async def _serve(self, session: Session, arrivals: DeliveryReader) -> None:
+    async def _serve(self, session: ChannelSession, arrivals: DeliveryReader) -> None:
         """Carry out requests, one at a time, until the channel closes."""
         channel = session.channel
         self.session, self._wanted, self._is_cancelled = session, 0, False
@@ -308,7 +308,7 @@ class Subscription:
         while self._after_cancel and not self._obsolete:
             self._after_cancel.pop(0)()
 
-    def _on_arrivals(self, session: Session, batch: Sequence[RawDelivery]) -> None:
+    def _on_arrivals(self, session: ChannelSession, batch: Sequence[RawDelivery]) -> None:
         self._received += len(batch)
         self._receiver.on_arrivals(self, session, batch)
 
@@ -318,7 +318,7 @@ class Subscription:
             self._is_classic = False  # 4.3 also cancels at a timeout, and a virtual host may default to quorum queues
             self.unsubscribe()
 
-    def _on_closed(self, session: Session, reason: Exception) -> None:
+    def _on_closed(self, session: ChannelSession, reason: Exception) -> None:
         self._is_timed_out = self._receiver.on_closed(session, reason)
         if session is self.session:
             self._drop_session()
@@ -358,7 +358,7 @@ async def _ping(connection: Connection, answered: asyncio.Event) -> None:
         await channel.close()
 
 
-async def _close_when_empty(session: Session) -> None:
+async def _close_when_empty(session: ChannelSession) -> None:
     """Keep a channel open for the jobs that still run: an outcome is recorded only while its delivery is held."""
     while session.channel.is_open:
         if not session.open:
