@@ -157,3 +157,15 @@ def test_fastapi_views_get_results_and_the_lifespan_starts_no_worker(app, double
     with TestClient(web) as client:
         assert [client.get(path).json() for path in ("/plain", "/async")] == [2, 4]
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("use", ["read", "write"])
+def test_a_job_of_a_signal_handler_runs_when_the_interrupted_call_ends(app, use):
+    ran = []
+    note = app.task(name="note")(lambda: ran.append("job"))
+
+    with getattr(app.broker.engine.database, use)():
+        note.enqueue()
+        ran.append("interrupted call")
+
+    assert ran == ["interrupted call", "job"]

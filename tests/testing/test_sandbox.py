@@ -1,6 +1,8 @@
 """Isolation, assertions and draining."""
 
 import asyncio
+import gc
+import weakref
 from datetime import date
 from unittest.mock import ANY
 
@@ -143,3 +145,13 @@ def test_errors_are_logged_at_the_end(app, caplog):
         app.task(name="broken")(lambda: 1 / 0).enqueue()
 
     assert "ZeroDivisionError" in caplog.text
+
+
+def test_a_closed_sandbox_that_is_kept_frees_its_databases(app):
+    with Sandbox(eager=True) as sandbox:
+        database = weakref.ref(app.broker.engine.database)
+
+    gc.collect()
+
+    assert database() is None
+    assert sandbox.eager

@@ -60,12 +60,16 @@ class SandboxBroker(SqlBroker):
         self._awaited: RecordedJob | None = None
 
     def send(self, messages: Sequence[Message]) -> Merged:
-        """Store messages. In eager mode, run them too."""
+        """Store messages. In eager mode, run them too.
+
+        If a signal handler or finalizer has interrupted a use of the database, they run when that use ends. Until
+        then they may not be stored, and a job in another thread could not get the lock.
+        """
         merged = super().send(messages)
-        if not self.engine.is_interrupted():  # else they are not stored yet, and no job can be claimed
-            jobs = self._history.jobs
-            ids = (message.id for message in messages if message.id not in (merged or ()))
-            self._observer.on_send([jobs[job_id] for job_id in ids if job_id in jobs])
+        ids = [message.id for message in messages if message.id not in (merged or ())]
+        database, jobs = self.engine.database, self._history.jobs
+        with database.read():
+            database.call_unlocked(lambda: self._observer.on_send([jobs[each] for each in ids if each in jobs]))
         return merged
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:

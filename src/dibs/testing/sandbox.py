@@ -55,6 +55,7 @@ class Sandbox:
             return
         with exits:
             jobs = self._failed_jobs()
+        self._worker = InlineWorker(is_eager=self.eager)  # frees the databases, although a test may keep the sandbox
         if jobs and self.failures == "raise" and raised[0] is None:
             reports = [f"Job {job.id} of task {job.task} failed:\n{job.error}" for job in jobs[:_LISTED]]
             raise AssertionError("\n".join(reports))
