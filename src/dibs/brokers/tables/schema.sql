@@ -1,5 +1,6 @@
 -- The tables of the queues and the ledger. They may share a file with the user's own, so their names begin with dibs_.
--- The local index of RabbitMQ's ledger has the same tables. This file is frozen: see ADDITIONS in schema.py.
+-- The local index of RabbitMQ's ledger has the same tables. The statements are frozen, even their comments,
+-- which SQLite stores. See ADDITIONS in schema.py.
 
 -- One row: the version of this schema. Every write transaction compares it.
 CREATE TABLE dibs_meta (version INTEGER NOT NULL) STRICT;
@@ -12,7 +13,7 @@ CREATE TABLE dibs_queues (
 
 -- Every job that has not ended, or has ended and is still kept.
 CREATE TABLE dibs_jobs (
-    seq           INTEGER PRIMARY KEY,  -- the position in the queue; a retry or replay goes to the end
+    seq           INTEGER PRIMARY KEY,  -- the place in the line; a retry or replay goes to the end
     id            TEXT NOT NULL UNIQUE,
     queue         TEXT NOT NULL,        -- with the namespace
     state         INTEGER NOT NULL,     -- 0 ready, 1 delayed, 2 running, 3 dead, 4 done, 5 cancelled
@@ -27,18 +28,18 @@ CREATE TABLE dibs_jobs (
     suspect       INTEGER NOT NULL,     -- 1: it runs alone
     enqueued      INTEGER,
     unknown_since INTEGER,
-    keep          INTEGER NOT NULL,     -- ms for which it is kept once it is done or cancelled
-    private       INTEGER NOT NULL,     -- 1: body, result and error are never shown
+    keep          INTEGER NOT NULL,     -- ms for which it is remembered when it is done or cancelled
+    private       INTEGER NOT NULL,     -- 1: body, result and error are shown to nobody
     started       INTEGER,              -- of the present or the last run
-    ended         INTEGER,              -- when it ended: dead, done or cancelled
+    ended         INTEGER,              -- when it was over: dead, done or cancelled
     worker        TEXT,                 -- host:pid, of the last run
     task          TEXT,
     content_type  TEXT,
     headers       TEXT,                 -- JSON; NULL for none
     properties    TEXT,                 -- JSON; NULL for none
-    error         TEXT,                 -- the error of the last failed run
-    reason        TEXT,                 -- only for dead letters
-    death_error   TEXT,                 -- only for dead letters
+    error         TEXT,                 -- what the last failure said
+    reason        TEXT,                 -- the dead only
+    death_error   TEXT,                 -- the dead only
     note          TEXT,                 -- why the result, or the body, is not kept
     result        BLOB,                 -- JSON
     body          BLOB NOT NULL         -- last, so that the other columns are read without it
@@ -89,7 +90,7 @@ CREATE TABLE dibs_minutes (
     cancelled INTEGER NOT NULL,
     runs      INTEGER NOT NULL,         -- that ended
     ran       INTEGER NOT NULL,         -- ms that they took together
-    waits     INTEGER NOT NULL,         -- first runs among them; their wait counts from the time the job was due
+    waits     INTEGER NOT NULL,         -- first runs among them, from the time on that the job could begin
     waited    INTEGER NOT NULL,
     longest   INTEGER NOT NULL,
     depth     INTEGER,                  -- how many jobs waited, counted once a minute
@@ -108,10 +109,10 @@ CREATE TABLE dibs_moved (job TEXT PRIMARY KEY) STRICT, WITHOUT ROWID;
 -- Every worker that is not known to be dead. Ids are never reused, so receipts are unique.
 CREATE TABLE dibs_workers (
     id      INTEGER PRIMARY KEY AUTOINCREMENT,
-    slot    INTEGER NOT NULL UNIQUE,    -- its position in the map of idle workers
+    slot    INTEGER NOT NULL UNIQUE,    -- its word on the board of those who wait
     host    TEXT NOT NULL,
-    pid     INTEGER NOT NULL,           -- only for display
-    boot    TEXT NOT NULL,              -- the boot id of its machine
+    pid     INTEGER NOT NULL,           -- for people; nothing is concluded from it
+    boot    TEXT NOT NULL,              -- which run of the machine it belongs to
     started INTEGER NOT NULL,
     lock    TEXT NOT NULL,              -- device and inode of its lock file
     queues  TEXT NOT NULL               -- JSON, with the namespace
