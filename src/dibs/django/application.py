@@ -15,6 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from msgspec.structs import force_setattr
 
 from dibs import BrokerError, Dibs, Job, Prepared, Task
+from dibs.brokers.url import scheme_of
 from dibs.django.config import (
     MEMORY,
     Config,
@@ -169,7 +170,7 @@ class DjangoApp(Dibs):
         return super().enqueue_in(connection, prepared)
 
     def _is_shared(self) -> bool:
-        return self.config.is_shared and self._connection.scheme.is_database
+        return self.config.is_shared and scheme_of(self.url).is_database
 
     @property
     def broker(self) -> Any:
@@ -181,7 +182,7 @@ class DjangoApp(Dibs):
         self.load_settings()
         if self.config.problem is not None:
             raise ImproperlyConfigured(self.config.problem)
-        if is_test_run() and self.url == self._real_url and self._connection.scheme.is_shared:
+        if is_test_run() and self.url == self._real_url and scheme_of(self.url).is_shared:
             self.use(MEMORY)
 
     @property

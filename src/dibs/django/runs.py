@@ -18,6 +18,7 @@ from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 
 from dibs import CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
+from dibs.brokers.url import scheme_of
 from dibs.django.application import DjangoApp
 from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip
 from dibs.django.privacy import protect_private_jobs
@@ -63,7 +64,7 @@ class TaskRun:
         if self.task.func.__module__ not in sys.modules:  # its import failed after it had registered the task
             import_module(self.task.func.__module__)
         # Only the ledger knows the runs of killed workers. RabbitMQ's is too costly to read for every job.
-        if self.result.attempts > 1 or (self.task.takes_context and self._app._connection.scheme.is_database):  # noqa: SLF001
+        if self.result.attempts > 1 or (self.task.takes_context and scheme_of(self._app.url).is_database):
             self._add_history()
         task_started.send_robust(self._sender, task_result=self.result)
         return [TaskContext(task_result=self.result), *given] if self.task.takes_context else given, named
