@@ -75,6 +75,8 @@ class Scene:
 
     def held_to_cancel(self) -> list[Delivery]:
         """Return what the workers are asked to cancel."""
+        for consumer in self._held:
+            consumer.receive(0)  # as a worker does when it is woken
         return [delivery for consumer in self._held for delivery in consumer.cancelled()]
 
     def close(self) -> None:

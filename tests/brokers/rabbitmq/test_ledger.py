@@ -954,6 +954,7 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     broker.pause("a")
 
     until(lambda: consumer._receiver.control.paused == {"a"})
+    until(lambda: consumer._receiver._subscriptions["a"].is_paused)  # only after the whole stream was read
     broker.send([job("a")])
     assert receive_nothing(consumer)
     assert [entry.queue for entry in of_kind(world, Pause, stream="dibs.control")] == ["a"]
