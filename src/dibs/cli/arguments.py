@@ -15,7 +15,6 @@ from dibs.cli.padding import has_padding, remove_padding
 from dibs.errors import UsageError
 from dibs.text.commands import url_setting
 from dibs.text.escaping import trimmed, visible
-from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
@@ -211,6 +210,8 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
 
 def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, queues: Iterable[str]) -> bool:
     """Call `confirm` for a change to these queues. Without an app, first name the namespaces that it reaches."""
+    from dibs.text.namespaces import describe_namespaces  # noqa: PLC0415
+
     if not options.app and broker.capabilities.lists_queues and (warning := describe_namespaces(queues)):
         print(f"dibs: {visible(warning)}", file=sys.stderr)
     return confirm(options, question)

@@ -9,7 +9,6 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from dibs.client.schedule_catalog import make_catalog, selection_of
 from dibs.errors import BadName, BadOption, BadTask, MessageTooLarge, UnknownSchedule
 from dibs.functions.origins import Origins
 from dibs.job import Job, Prepared, Source
@@ -82,6 +81,8 @@ class Schedules:
         self._app._check_messages([template])  # noqa: SLF001
         self._app._create_default()  # noqa: SLF001
         if task := self._app.tasks.get(template.task or ""):
+            from dibs.client.schedule_catalog import selection_of  # noqa: PLC0415 -- keeps `import dibs` light
+
             definition = with_origin(definition, Origin(tuple(sorted(call._own)), selection_of(task)))  # noqa: SLF001
         self._change(Put(name, definition, now_ms()))
 
@@ -196,6 +197,8 @@ class Schedules:
         return pack_catalog(self._catalog(self._app.tasks.values()))
 
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
+        from dibs.client.schedule_catalog import make_catalog  # noqa: PLC0415 -- keeps `import dibs` light
+
         return make_catalog(tasks, self._app.queue_names, is_complete=self._app._find_task is None)  # noqa: SLF001
 
     def _follow(self, definition: Definition) -> Definition:
