@@ -32,7 +32,7 @@ def test_a_schedule_of_0_2_follows_its_task_and_ticks_there_after_a_rollback(sha
 
         member = Member(started=now_ms(), queues=("default",), catalog=app.schedules._pack_catalog())
         with closing(app.broker.consume(["default"], limit=1)) as consumer, closing(consumer.schedule(member)) as new:
-            tick_until(new, lambda: stored(app)["added"].ticks)
+            tick_until(new, lambda: len(stored(app)["added"].ticks) >= 3)  # a checkpoint has followed the first
         fleet.start(python=OLD)
 
         until(lambda: len(fleet.runs()) >= 2)
