@@ -127,9 +127,9 @@ def test_a_delayed_job_keeps_its_high_priority_without_declaring(world, monkeypa
     if has_old_levels:
         monkeypatch.setattr(topology, "splits_levels", lambda _: False)
     broker = world.open()
-    broker.send([job("a", delay=1, priority=1)])
+    broker.send([job("a", delay=0.6, priority=1)])  # five steps are no less, so no job arrives early
 
-    world.open(may_declare=False).send([job("a", delay=1, priority=9)])
+    world.open(may_declare=False).send([job("a", delay=0.6, priority=9)])
 
     messages = [each.message for each in receive(broker.consume(["a"], limit=2), 2)]
     assert {each.priority: each.headers for each in messages} == {1: {}, 9: {}}
