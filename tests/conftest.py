@@ -1,4 +1,4 @@
-"""Fixtures that every kind of test shares: private RabbitMQ servers, and the worlds."""
+"""Fixtures that every kind of test shares: private servers, and the worlds."""
 
 from __future__ import annotations
 
@@ -6,14 +6,18 @@ import gc
 import os
 import signal
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.pgbouncer import PgBouncer
+from tests.support.postgres_node import PostgresNode
 from tests.support.rabbit_node import Node
 from tests.support.rabbit_releases import RELEASE
 from tests.support.worlds import MemoryWorld, World
+from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_sqlite import SqliteWorld
 
 pytest_plugins = ["tests.support.selection"]
@@ -66,14 +70,44 @@ def rabbit_node(shared_node: Node) -> Node:
     return shared_node
 
 
+@pytest.fixture(scope="session")
+def shared_postgres() -> Iterator[PostgresNode]:
+    """The PostgreSQL server of this test process. Tests ask for `postgres_server`."""
+    with PostgresNode() as node:
+        yield node
+
+
+@pytest.fixture
+def postgres_server(shared_postgres: PostgresNode) -> PostgresNode:
+    """A running PostgreSQL server, which the test may kill and restart."""
+    shared_postgres.prepare()
+    return shared_postgres
+
+
+@pytest.fixture
+def postgres_world(postgres_server: PostgresNode) -> Iterator[PostgresWorld]:
+    """An empty database."""
+    with closing(PostgresWorld(postgres_server)) as made:
+        yield made
+
+
+@pytest.fixture
+def pgbouncer(postgres_server: PostgresNode) -> Iterator[PgBouncer]:
+    """A pooler in transaction mode."""
+    with PgBouncer(postgres_server.port) as pooler:
+        yield pooler
+
+
 def make_world(name: str, request: pytest.FixtureRequest) -> World:
-    """Return an empty world of that broker; a RabbitMQ is started only when the first test asks for it."""
+    """Return an empty world of that broker; a server is started only when the first test asks for it."""
     match name:
         case "memory":
             return MemoryWorld()
         case "sqlite":
             path: Path = request.getfixturevalue("tmp_path")
             return SqliteWorld(path)
+        case "postgres":
+            return PostgresWorld(request.getfixturevalue("postgres_server"))
         case _:
             from tests.support.worlds_rabbitmq import RabbitWorld
 
@@ -103,6 +137,8 @@ def pytest_runtest_makereport(item):
     if report.when == "teardown" and any(node.has_lost_log_writer() for node in nodes_of(item)):
         report.user_properties.append(("server_fault", "the writer of its quorum queues' logs crashed"))
     if report.failed:
+        if server := (item.funcargs or {}).get("postgres_server"):
+            report.sections.append(("PostgreSQL's last errors", "\n".join(server.errors()[-30:])))
         for node in nodes_of(item):
             report.sections.append(("RabbitMQ's last errors", "\n".join(node.errors()[-30:])))
             if line := node.failed_recovery():

@@ -47,6 +47,9 @@ class Proxy:
         self.held = dict.fromkeys(_BOTH, 0)
         #: Bytes that were passed on.
         self.passed = dict.fromkeys(_BOTH, 0)
+        #: How often a client sent something first, or after an answer: each time costs it a round trip.
+        self.round_trips = 0
+        self._asking: set[asyncio.StreamWriter] = set()
         #: How many connections were accepted so far.
         self.accepted = 0
         self._loop = asyncio.new_event_loop()
@@ -139,8 +142,8 @@ class Proxy:
         line = (writer, far_writer)
         self._lines.add(line)
         pumps = [
-            self._loop.create_task(self._pump(reader, far_writer, "to the server")),
-            self._loop.create_task(self._pump(far_reader, writer, "to the client")),
+            self._loop.create_task(self._pump(reader, far_writer, "to the server", writer)),
+            self._loop.create_task(self._pump(far_reader, writer, "to the client", writer)),
         ]
         self._pumps.update(pumps)
         await asyncio.wait(pumps)
@@ -149,7 +152,13 @@ class Proxy:
         for end in line:
             end.close()
 
-    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: Direction) -> None:
+    async def _pump(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        direction: Direction,
+        client: asyncio.StreamWriter,
+    ) -> None:
         """Pass one direction on until its sender ends it; that, too, waits while packets vanish."""
         gate = self._gates[direction]
         with contextlib.suppress(OSError):
@@ -159,6 +168,11 @@ class Proxy:
                 if not gate.is_set():
                     self.held[direction] += len(piece)
                     await gate.wait()
+                if direction == "to the client":
+                    self._asking.discard(client)
+                elif client not in self._asking:
+                    self._asking.add(client)
+                    self.round_trips += 1
                 writer.write(piece)
                 self.passed[direction] += len(piece)
                 await writer.drain()

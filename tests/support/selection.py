@@ -4,6 +4,7 @@ import pytest
 
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
 _NOT_QUICK = {"compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "top", "types", "work"}
+_SLOW_MARKS = {"postgres", "rabbitmq", "slow"}
 
 
 def pytest_addoption(parser):
@@ -19,10 +20,12 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if _needs_rabbitmq(item):
             item.add_marker("rabbitmq")
+        if _needs_postgres(item):
+            item.add_marker("postgres")
         if item.path.parent.name in {"conformance", "crash"}:
             item.add_marker("guarantees")
     if config.getoption("quick"):
-        items[:] = [item for item in items if not {"rabbitmq", "slow"} & {mark.name for mark in item.iter_markers()}]
+        items[:] = [item for item in items if not _SLOW_MARKS & {mark.name for mark in item.iter_markers()}]
     yield
     # The order stays random within both groups. With the long files first, all processes finish together.
     items.sort(
@@ -30,6 +33,18 @@ def pytest_collection_modifyitems(config, items):
     )
 
 
+def pytest_configure(config):
+    config.addinivalue_line("markers", "postgres: needs a PostgreSQL server; set from the fixtures")
+
+
+def _needs_postgres(item):
+    return "shared_postgres" in item.fixturenames or "postgres" in _parameters(item)
+
+
+def _parameters(item):
+    return item.callspec.params.values() if hasattr(item, "callspec") else ()
+
+
 def _needs_rabbitmq(item):
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    parameters = _parameters(item)
     return any(name.endswith(("_node", "cluster")) for name in item.fixturenames) or "rabbitmq" in parameters
