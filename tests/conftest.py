@@ -114,7 +114,7 @@ def make_world(name: str, request: pytest.FixtureRequest) -> World:
             return RabbitWorld(request.getfixturevalue("rabbit_node"))
 
 
-@pytest.fixture(params=["memory", "sqlite", "rabbitmq"])
+@pytest.fixture(params=["memory", "sqlite", "postgres", "rabbitmq"])
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     """Each broker in turn."""
     made = make_world(request.param, request)
@@ -122,7 +122,7 @@ def world(request: pytest.FixtureRequest) -> Iterator[World]:
     made.close()
 
 
-@pytest.fixture(params=["sqlite", "rabbitmq"])
+@pytest.fixture(params=["sqlite", "postgres", "rabbitmq"])
 def shared_world(request: pytest.FixtureRequest) -> Iterator[World]:
     """Each broker that several processes can reach, in turn."""
     made = make_world(request.param, request)
