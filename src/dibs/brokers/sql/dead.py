@@ -29,26 +29,27 @@ _END = 2**63 - 1
 
 # Each of the next three queries returns a position, the job's id, whether task and reason match, and the headers.
 _CANDIDATE = f"""
-ended, seq, id, (:task IS NULL OR task IS :task) AND (:reason IS NULL OR reason IS :reason),
-iif(:has_tags, {queries.HEADERS}, NULL)
+ended, seq, id,
+(CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason),
+CASE WHEN :tags > 0 THEN {queries.HEADERS} END
 """
 # Served by dibs_dead, in its order.
 _RANGE = """
 FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
-AND seq <= :last ORDER BY ended, seq LIMIT :limit
+AND +seq <= :last ORDER BY ended, seq LIMIT :limit
 """
 _WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
-_CAUSES = f"SELECT {_CANDIDATE}, task, ifnull(reason, ''), ifnull(death_error, '') {_RANGE}"
-# Served by the index of the ids; the plus signs rule out a scan of all dead letters.
+_CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), coalesce(death_error, '') {_RANGE}"
+# Served by the index of the ids; the expressions rule out a scan of all dead letters.
 _NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND +queue = :queue
+WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND queue || '' = :queue
       AND (+ended, seq) > (:ended, :seq) AND +ended < :before
 """  # noqa: S608 -- of constants
-_PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND +queue = ? AND +state = 3"
-_LAST = "SELECT ifnull(max(seq), 0) FROM dibs_jobs"
+_PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND +state = 3"
+_LAST = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
-_LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3"  # noqa: S608
+_LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3"  # noqa: S608
 
 
 class DeadLetters:
@@ -136,7 +137,7 @@ class DeadLetters:
             "queue": self._queue,
             "task": selection.task,
             "reason": selection.reason,
-            "has_tags": bool(selection.tags),
+            "tags": len(selection.tags),
             "before": _bounded(selection.died_before, _END),
             "ended": ended,
             "seq": seq,

@@ -22,8 +22,9 @@ from dibs.model.message import now_ms
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = """
-SELECT dibs_jobs.id, host || ':' || pid FROM dibs_jobs JOIN dibs_workers ON dibs_workers.id = receipt >> ?
-WHERE dibs_jobs.id IN (SELECT value FROM json_each(?)) AND +state = 2
+SELECT job.id, host || ':' || pid
+FROM dibs_jobs AS job JOIN dibs_workers AS holder ON holder.id = receipt >> CAST(? AS INTEGER)
+WHERE job.id IN (SELECT value FROM json_each(?)) AND +state = 2
 """
 
 

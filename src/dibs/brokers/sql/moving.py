@@ -29,7 +29,7 @@ from dibs.text.commands import command
 
 _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
 
-_SIZE = "ifnull((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
+_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
 #: The order of each state's index.
 _ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
 # Each is served by its state's index, in its order.
@@ -42,16 +42,16 @@ _NEXT_PARKED = f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} 
 # Served by dibs_running: no worker has the id 0.
 _MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs
-WHERE state = 2 AND receipt < 1 << {CLAIM_BITS} AND (receipt, seq) > (?, ?) ORDER BY receipt, seq LIMIT {BATCH}
+WHERE state = 2 AND receipt < {1 << CLAIM_BITS} AND (receipt, seq) > (?, ?) ORDER BY receipt, seq LIMIT {BATCH}
 """  # noqa: S608
 _COUNT_MARKED = f"""
-SELECT queue, receipt & 3, count(*) FROM dibs_jobs WHERE state = 2 AND receipt < 1 << {CLAIM_BITS} GROUP BY 1, 2
+SELECT queue, receipt & 3, count(*) FROM dibs_jobs WHERE state = 2 AND receipt < {1 << CLAIM_BITS} GROUP BY 1, 2
 """  # noqa: S608
 _COUNT_RUNNING = f"""
-SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= 1 << {CLAIM_BITS} GROUP BY queue
+SELECT queue, count(*) FROM dibs_jobs WHERE state = 2 AND receipt >= {1 << CLAIM_BITS} GROUP BY queue
 """  # noqa: S608
 
-_CAME = "INSERT OR IGNORE INTO dibs_moved (job) VALUES (?)"
+_CAME = "INSERT INTO dibs_moved (job) VALUES (?) ON CONFLICT DO NOTHING"
 # Served by the index of the ids.
 _TAKEN = f"SELECT task, enqueued, {queries.BODY} FROM dibs_jobs WHERE id = ?"  # noqa: S608
 _ARRIVED = "SELECT job FROM dibs_moved WHERE job IN (SELECT value FROM json_each(?))"

@@ -15,17 +15,18 @@ from dibs.brokers.tables.connection import Connection
 # Reads the list of queues, and the primary key of dibs_owners for each.
 _FOREIGN_QUEUES = """
 SELECT name FROM dibs_queues
-WHERE substr(name, 1, length(:prefix)) = :prefix AND instr(substr(name, length(:prefix) + 1), '.')
-  AND NOT ifnull((SELECT max(namespace = :prefix) FROM dibs_owners WHERE queue = name), :prefix != '')
+WHERE substr(name, 1, length(:prefix)) = :prefix AND substr(name, length(:prefix) + 1) LIKE '%.%' AND coalesce(
+    (SELECT max(CASE WHEN namespace = :prefix THEN 1 ELSE 0 END) FROM dibs_owners WHERE queue = name),
+    length(:prefix)) = 0
 """
 # Served by the index of the ids.
 _JOBS_IN = """
 SELECT id FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND +queue IN (SELECT value FROM json_each(?))
+WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' IN (SELECT value FROM json_each(?))
 """
 # Served by the primary key.
 _IS_CLAIMED = "SELECT 1 FROM dibs_owners WHERE queue = ? AND namespace = ?"
-CLAIM = "INSERT OR IGNORE INTO dibs_owners (queue, namespace) VALUES (?, ?)"
+CLAIM = "INSERT INTO dibs_owners (queue, namespace) VALUES (?, ?) ON CONFLICT DO NOTHING"
 
 
 class Ownership:

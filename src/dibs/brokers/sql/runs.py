@@ -35,8 +35,8 @@ SELECT id, attempt, ?, ?, ?, 'interrupted' FROM dibs_jobs WHERE seq = ? AND rece
 """
 _ADD_DEAD = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome, error)
-SELECT id, attempt, started, ended, worker, 'dead', iif(private, NULL, ifnull(death_error, error))
-FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = 3 AND started IS NOT NULL
+SELECT id, attempt, started, ended, worker, 'dead', CASE WHEN private = 0 THEN coalesce(death_error, error) END
+FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3 AND started IS NOT NULL
 """
 # Served by dibs_running: one worker's receipts are a range.
 _ADD_LOST = """
@@ -47,9 +47,10 @@ WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AN
 """
 _LOG = "INSERT INTO dibs_notes (job, log) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET log = excluded.log"
 _NOTE = """
-INSERT INTO dibs_notes (job, progress, log)
+INSERT INTO dibs_notes AS noted (job, progress, log)
 SELECT ?, ?, ? WHERE EXISTS (SELECT 1 FROM dibs_jobs WHERE seq = ? AND receipt = ?)
-ON CONFLICT (job) DO UPDATE SET progress = ifnull(excluded.progress, progress), log = ifnull(excluded.log, log)
+ON CONFLICT (job) DO UPDATE
+SET progress = coalesce(excluded.progress, noted.progress), log = coalesce(excluded.log, noted.log)
 """
 
 

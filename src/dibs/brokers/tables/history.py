@@ -52,7 +52,7 @@ SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queu
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
 """  # noqa: S608
 # The values of `keep` among the newest jobs.
-_RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) LIMIT ?"
+_RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) AS newest LIMIT ?"
 # Served by dibs_over. The range has all jobs with this `keep` that ended in the period, and some others. The last two
 # columns tell whether a job is selected, and back to which time the jobs with this `keep` have been read.
 _OVER = f"""
@@ -66,7 +66,7 @@ _DEAD = """
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
 WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
 """
-_QUEUES = f"SELECT name AS queue FROM dibs_queues WHERE {IN_SCOPE}"  # noqa: S608
+_QUEUES = f"SELECT queue FROM (SELECT name AS queue FROM dibs_queues) AS known WHERE {IN_SCOPE}"  # noqa: S608
 # Newest first by the row's number. A deleted job has no runs.
 _RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
@@ -75,12 +75,12 @@ WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
 """  # noqa: S608
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
 _DEAD_LAST = """
-SELECT id, task, queue, attempt, ifnull(ended, 0), worker, 'dead', reason, ifnull(death_error, error), private
+SELECT id, task, queue, attempt, coalesce(ended, 0), worker, 'dead', reason, coalesce(death_error, error), private
 FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. Runs whose job has since ended or been replayed are left out.
 _FAILED_LAST = f"""
-SELECT job, task, queue, past.attempt, ifnull(past.ended, 0), past.worker, outcome, NULL, past.error, private
+SELECT job, task, queue, past.attempt, coalesce(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
 WHERE state < 3 AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
     SELECT 1 FROM dibs_runs AS later

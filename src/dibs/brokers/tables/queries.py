@@ -43,23 +43,26 @@ _END = 2**63 - 1
 _LAST_CHARACTER = "\U0010ffff"
 #: Up to this many jobs in the selected states are read one by one. If there are more, the newest jobs have enough.
 _FEW = 20_000
-#: The candidates of a search by tag that one statement checks.
+#: The candidates that one statement checks.
 _CHECKED_AT_ONCE = 100
+#: The rows that one statement of a scan returns. A server computes all of them, even if the reader needs fewer.
+_SCANNED_AT_ONCE = 64
 
 #: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
-BODY = "iif(length(body), body, ifnull((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body))"
+BODY = """CASE WHEN length(body) > 0 THEN body
+ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END"""
 
 #: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
 PARKED = 32_503_680_000_000
 IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
 #: The time at which a job is really due.
-DUE = f"iif(due BETWEEN {PARKED} AND {2 * PARKED - 1}, nullif(due - {PARKED}, 0), due)"
+DUE = f"CASE WHEN due BETWEEN {PARKED} AND {2 * PARKED - 1} THEN nullif(due - {PARKED}, 0) ELSE due END"
 
 #: Selects the jobs of a namespace. Its parameters come from `scope`.
 IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))"
 
 #: The headers that may be shown and searched.
-HEADERS = "iif(private, NULL, headers)"
+HEADERS = "CASE WHEN private = 0 THEN headers END"
 
 
 class _Summary(msgspec.Struct, gc=False):
@@ -87,14 +90,14 @@ class _Summary(msgspec.Struct, gc=False):
 
 
 _SUMMARIES = f"""
-SELECT {select_list(_Summary.__struct_fields__, error="ifnull(death_error, error)", headers=HEADERS, due=DUE)}
+SELECT {select_list(_Summary.__struct_fields__, error="coalesce(death_error, error)", headers=HEADERS, due=DUE)}
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
 """  # noqa: S608 -- of constants
 # Served by the primary key.
 _BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
 # Served by the index of the ids.
-_BY_ID = _SUMMARIES + "WHERE id = ? AND +queue BETWEEN ? AND ?"
-_BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND +queue BETWEEN ? AND ?"  # noqa: S608
+_BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
+_BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"  # noqa: S608
 _DETAILS = f"SELECT note, result, {BODY}, {HEADERS}, log FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id = ?"  # noqa: S608
 _PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
@@ -102,29 +105,35 @@ SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq 
 # Served by dibs_runs_of, and by the primary keys.
 _RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs WHERE job = ? ORDER BY rowid"
 _CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
-_FITS = f"""
-(:statuses IS NULL OR (1 << iif(state = 1 AND ifnull({DUE}, 0) <= :now, 0, state)) & :statuses)
+#: Tells whether a job is selected. `:statuses` has one bit for each selected state.
+FITS = f"""
+(CAST(:statuses AS BIGINT) IS NULL
+ OR (1 << CASE WHEN state = 1 AND coalesce({DUE}, 0) <= :now THEN 0 ELSE state END) & :statuses <> 0)
 AND {IN_SCOPE}
-AND (:task IS NULL OR task = :task)
-AND (:reason IS NULL OR reason = :reason)
-AND (:since IS NULL OR max(ifnull(enqueued, 0), ifnull(started, 0), ifnull(ended, 0)) >= :since)
+AND (CAST(:task AS TEXT) IS NULL OR task = :task)
+AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
+AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) >= :since OR started >= :since OR ended >= :since)
 """
 # In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
 # clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
 _FITTING = f"""
-SELECT seq, iif({_FITS}, seq, NULL) AS found
-FROM dibs_jobs WHERE seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
+SELECT seq, CASE WHEN {FITS} THEN seq END
+FROM dibs_jobs WHERE seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608 -- of constants
 # The same for one task, served by dibs_index_tasks, which only the index of RabbitMQ's ledger has.
 _FITTING_OF_TASK = f"""
-SELECT seq, iif({_FITS}, seq, NULL) AS found
-FROM dibs_jobs
-WHERE task = :task AND seq < :before AND seq >= :first AND (found NOTNULL OR seq % 1021 = 0) ORDER BY seq DESC
+SELECT seq, CASE WHEN {FITS} THEN seq END
+FROM dibs_jobs WHERE task = :task AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
+"""  # noqa: S608
+# Served by the primary key. CASE rules out the indexes of the queues.
+_FITTING_AMONG = f"""
+SELECT seq, seq FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs))
+AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 """  # noqa: S608
 # Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
 # so that the next page may be searched by another of its tags.
 _FITTING_TAGGED = f"""
-SELECT (SELECT min(number) FROM dibs_tags WHERE job = tag.job), seq, iif({_FITS}, {HEADERS}, NULL)
+SELECT (SELECT min(number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
 FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
 WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
 """  # noqa: S608
@@ -139,21 +148,25 @@ _PLACES = (
 )
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.
-_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL AND +{IN_SCOPE}"  # noqa: S608 -- of constants
+_TASKS = """
+SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL
+AND queue || '' BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))
+"""
 _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
-# Each is served by its state's own index.
+# Each is served by its state's own index. A row is a task and a number of jobs. They do not group, so that the reader
+# can check the clock.
 _BACKLOG = (
-    "SELECT task FROM dibs_jobs WHERE state = 0 AND queue = ?",
-    "SELECT task FROM dibs_jobs WHERE state = 1 AND queue = ?",
+    "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ?",
+    "SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ?",
 )
 #: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
 # Served by the index of the ids.
 _ENDINGS = """
-SELECT id, state, private, result, note, reason, ifnull(death_error, error) FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND +queue BETWEEN ? AND ?
+SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND queue || '' BETWEEN ? AND ?
 """
-_EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +queue BETWEEN ? AND ?"
+_EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
 
@@ -225,7 +238,6 @@ def jobs(
         "since": selection.since,
         "now": now,
         "before": _END if after is None else read_cursor(after),
-        "first": -_END,
     }
     if selection.queue is not None:
         wanted["low"] = wanted["high"] = prefix + selection.queue
@@ -268,17 +280,18 @@ def backlog(
         budget: seconds that counting may take.
     """
     deadline = time.monotonic() + budget
-    found: dict[tuple[str, str | None], int] = {}
+    found: Counter[tuple[str, str | None]] = Counter()
     is_cut = False
     for queue in sorted(queues(connection, prefix=prefix, hidden=hidden)):
-        counted: Counter[tuple[str | None]] = Counter()
-        for statement in _BACKLOG:
+        counted: Counter[tuple[str | None, int]] = Counter()
+        for statement in () if is_cut else _BACKLOG:
             rows = connection.execute(statement, (prefix + queue,))
             while not is_cut and (batch := rows.fetchmany(_BATCH)):
                 counted.update(batch)
                 is_cut = time.monotonic() > deadline
-        found |= {(queue, task): count for (task,), count in counted.items()}
-    return Backlog(found, is_cut)
+        for (task, count), times in counted.items():
+            found[queue, task] += count * times
+    return Backlog(dict(found), is_cut)
 
 
 def endings(connection: Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
@@ -293,7 +306,8 @@ def outcomes(
 ) -> dict[str, Ending | None]:
     """Return `endings`, and `missing` for each id that no job has. Unfinished jobs are left out."""
     ended = endings(connection, ids, prefix=prefix)
-    left = [job_id for job_id in ids if job_id not in ended]
+    if not (left := [job_id for job_id in ids if job_id not in ended]):
+        return {**ended}
     rows = connection.execute(_EXISTING, (json.dumps(left), prefix, prefix + _LAST_CHARACTER))
     existing = {job_id for (job_id,) in rows}
     return {**ended, **{job_id: missing for job_id in left if job_id not in existing}}
@@ -309,12 +323,23 @@ def _candidates(
     few = _places(connection, wanted, selection, _FEW)
     if few is None:
         is_of_task = has_tasks and selection.task is not None
-        yield from connection.execute(_FITTING_OF_TASK if is_of_task else _FITTING, wanted)
+        yield from _scan(connection, _FITTING_OF_TASK if is_of_task else _FITTING, wanted)
         return
-    for count, seq in enumerate(few):
-        row = connection.execute(_FITTING, {**wanted, "before": seq + 1, "first": seq}).fetchone()
-        if row is not None or count % 256 == 0:
-            yield row or (seq, None)
+    for first in range(0, len(few), _CHECKED_AT_ONCE):
+        batch = few[first : first + _CHECKED_AT_ONCE]
+        yield from connection.execute(_FITTING_AMONG, wanted | {"seqs": json.dumps(batch)})
+        if batch[-1] != few[-1]:
+            yield batch[-1], None
+
+
+def _scan(connection: Connection, statement: str, wanted: dict[str, Any]) -> Iterator[tuple[int, int | None]]:
+    """Yield the rows of a statement that reads downwards from `before`, and run it again until they end."""
+    window, count = wanted | {"rows": _SCANNED_AT_ONCE}, _SCANNED_AT_ONCE
+    while count == _SCANNED_AT_ONCE:
+        count = 0
+        for position, seq in connection.execute(statement, window):
+            yield position, seq
+            window, count = window | {"before": position}, count + 1
 
 
 def _tagged(

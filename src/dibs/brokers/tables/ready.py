@@ -13,12 +13,12 @@ _FRONT = 1000
 # Served by dibs_ready, in its order.
 _NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = ? AND priority < ?"
 _READY = """
-SELECT id, max(ifnull(enqueued, 0), ifnull(due, 0)) FROM dibs_jobs
+SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = 0 AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
 """
 # Served by dibs_delayed, in its order.
 _DUE = """
-SELECT id, max(ifnull(enqueued, 0), due) FROM dibs_jobs
+SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
 
@@ -37,4 +37,4 @@ def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0)
     priority = 2**63 - 1
     while (priority := connection.execute(_NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
         rows += connection.execute(_READY, (queue, priority, limit))
-    return {job_id: since for job_id, since in rows if since > 0}
+    return {job_id: since for job_id, enqueued, due in rows if (since := max(enqueued or 0, due or 0)) > 0}

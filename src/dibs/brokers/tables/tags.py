@@ -18,44 +18,43 @@ from dibs.model.selection import TagFilter, match_all
 
 #: A search by prefix reads this many of the newest rows first. A prefix that most jobs have then needs no sorting.
 _NEWEST = 10_000
-#: Of the older matches, this many are selected before all others are sorted. A page rarely needs more.
-_TOP = 256
+#: The matches that a search selects first; a page rarely needs more. Each further statement selects `_GROWTH` times
+#: as many.
+_TOP, _GROWTH = 256, 16
 
-_INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, CAST(? AS BLOB))"
+_INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, ?)"
 # Served by dibs_tags_of.
 _REMOVE = "DELETE FROM dibs_tags WHERE job IN (SELECT value FROM json_each(?))"
 _REMOVE_ORPHANS = _REMOVE + " AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"  # noqa: S608
 _OF_JOBS = """
-SELECT number FROM dibs_jobs CROSS JOIN dibs_tags INDEXED BY dibs_tags_of ON job = id
-WHERE seq IN (SELECT value FROM json_each(:seqs)) AND name = :name AND text BETWEEN :low AND :high
-      AND number < :before ORDER BY number DESC
+SELECT number FROM dibs_tags WHERE job IN (SELECT id FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs)))
+AND name || '' = :name AND text BETWEEN :low AND :high AND +number < :before ORDER BY +number DESC
 """
 # Served by dibs_tags_by_text.
 _COUNT = """
-SELECT count(*) FROM (SELECT 1 FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high LIMIT :most)
+SELECT count(*) FROM (SELECT 1 FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high LIMIT :most) AS found
 """
-_EXACT = "SELECT number FROM dibs_tags WHERE name = :name AND text = :low AND number < :before ORDER BY number DESC"
+_EXACT = """
+SELECT number FROM dibs_tags WHERE name = :name AND text = :low AND number < :before ORDER BY number DESC LIMIT :top
+"""
+# Ids grow with time, so a backward scan meets the newest rows first, and the sorter discards the others at once. The
+# inner limit only keeps that order.
 _PREFIX = """
-SELECT number FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high AND +number < :first
-ORDER BY +number DESC
-"""
-# Ids grow with time, so a backward scan meets the newest rows first, and the sorter discards the others at once.
-_TOP_PREFIX = """
 SELECT number FROM (
-    SELECT number FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high AND +number < :first
-    ORDER BY text DESC LIMIT -1
-) ORDER BY number DESC LIMIT :top
+    SELECT number FROM dibs_tags WHERE name = :name AND text BETWEEN :low AND :high AND +number < :before
+    ORDER BY text DESC LIMIT 9223372036854775807
+) AS found ORDER BY number DESC LIMIT :top
 """
 # Served by the primary key.
-_LAST = "SELECT ifnull(max(number), 0) FROM dibs_tags WHERE number < :before"
+_LAST = "SELECT coalesce(max(number), 0) FROM dibs_tags WHERE number < :before"
 _NEWEST_PREFIX = """
 SELECT number FROM dibs_tags
-WHERE number >= :first AND number < :before AND +name = :name AND +text BETWEEN :low AND :high ORDER BY number DESC
+WHERE number >= :first AND number < :before AND name || '' = :name AND text BETWEEN :low AND :high
+ORDER BY number DESC LIMIT :top
 """
 _ORPHANS = """
-SELECT count(*), max(number),
-       json_group_array(job) FILTER (WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job))
-FROM (SELECT number, job FROM dibs_tags WHERE number > ? ORDER BY number LIMIT ?)
+SELECT number, CASE WHEN NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job) THEN job END
+FROM dibs_tags WHERE number > ? ORDER BY number LIMIT ?
 """
 _HEADERS = msgspec.json.Decoder(dict[str, Any])
 
@@ -77,7 +76,8 @@ def store(connection: Connection, tags: Mapping[str, Mapping[str, str]]) -> None
     """Replace the indexed tags of jobs, which are given by id."""
     if tags:
         remove(connection, tags)
-        connection.executemany(_INSERT, [(job, *tag) for job, own in tags.items() for tag in own.items()])
+        rows = [(job, name, text.encode()) for job, own in tags.items() for name, text in own.items()]
+        connection.executemany(_INSERT, rows)
 
 
 def remove(connection: Connection, ids: Collection[str]) -> None:
@@ -87,8 +87,8 @@ def remove(connection: Connection, ids: Collection[str]) -> None:
 
 def find_orphans(connection: Connection, after: int, limit: int) -> tuple[list[str], int]:
     """Check `limit` rows. Return the ids that have no job, and the next value of `after`, which is 0 at the end."""
-    count, last, ids = connection.execute(_ORPHANS, (after, limit)).fetchone()
-    return json.loads(ids), last if count == limit else 0
+    rows = connection.execute(_ORPHANS, (after, limit)).fetchall()
+    return [job for _, job in rows if job is not None], rows[-1][0] if len(rows) == limit else 0
 
 
 def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
@@ -105,20 +105,24 @@ def search(connection: Connection, tag: TagFilter, before: int, seqs: Sequence[i
     """Yield the numbers of the rows that match, downwards from `before`. With `seqs`, only those of these jobs."""
     parameters = _parameters(tag) | {"before": before}
     if seqs is not None:
-        yield from _numbers(connection, _OF_JOBS, parameters | {"seqs": json.dumps(seqs)})
+        yield from (number for (number,) in connection.execute(_OF_JOBS, parameters | {"seqs": json.dumps(seqs)}))
     elif tag.is_prefix:
-        parameters["first"] = connection.execute(_LAST, parameters).fetchone()[0] - _NEWEST
-        yield from _numbers(connection, _NEWEST_PREFIX, parameters)
-        top = list(_numbers(connection, _TOP_PREFIX, parameters | {"top": _TOP}))
-        yield from top
-        if len(top) == _TOP:
-            yield from _numbers(connection, _PREFIX, parameters | {"first": top[-1]})
+        first = connection.execute(_LAST, parameters).fetchone()[0] - _NEWEST
+        yield from _numbers(connection, _NEWEST_PREFIX, parameters | {"first": first})
+        yield from _numbers(connection, _PREFIX, parameters | {"before": first})
     else:
         yield from _numbers(connection, _EXACT, parameters)
 
 
-def _numbers(connection: Connection, statement: str, parameters: Mapping[str, object]) -> Iterator[int]:
-    return (number for (number,) in connection.execute(statement, parameters))
+def _numbers(connection: Connection, statement: str, parameters: dict[str, object]) -> Iterator[int]:
+    """Yield the numbers that a statement finds downwards from `before`, in growing batches."""
+    top = _TOP
+    while True:
+        found = [number for (number,) in connection.execute(statement, parameters | {"top": top})]
+        yield from found
+        if len(found) < top:
+            return
+        parameters, top = parameters | {"before": found[-1]}, top * _GROWTH
 
 
 def _parameters(tag: TagFilter) -> dict[str, object]:
