@@ -29,16 +29,16 @@ from dibs.text.commands import command
 
 _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
 
-_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
+SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
 #: The order of each state's index.
 _ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
 # Each is served by its state's index, in its order.
-_NEXT = {
-    state: f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
+NEXT = {
+    state: f"SELECT seq, {SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
     for state, order in _ORDERS.items()
 }
 #: Parked jobs that are due count as ready.
-_NEXT_PARKED = f"SELECT seq, {_SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
+_NEXT_PARKED = f"SELECT seq, {SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
 # Served by dibs_running: no worker has the id 0.
 _MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs
@@ -271,7 +271,7 @@ def _in_seconds(time: int | None) -> int | None:
 
 
 def _find_next(connection: Connection, queue: str, state: MoveState) -> list[tuple[int, int]]:
-    found = connection.execute(_NEXT[state], (queue, BATCH)).fetchall()
+    found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
     if found or state != "ready":
         return found
     return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now_ms()}).fetchall()

@@ -64,9 +64,9 @@ def add_interrupted(connection: Connection, delivery: Delivery, run: Run, worker
     connection.execute(_ADD_INTERRUPTED, (run.started, run.ended, worker, *delivery.receipt))
 
 
-def add_lost(connection: Connection, worker: Worker, most: int) -> None:
+def add_lost(connection: Connection, worker: Worker, most: int, now: int | None = None) -> None:
     """Record the runs of a dead worker's first `most` jobs."""
-    connection.execute(_ADD_LOST, (now_ms(), worker.name, *receipts_of(worker.id), most))
+    connection.execute(_ADD_LOST, (now or now_ms(), worker.name, *receipts_of(worker.id), most))
 
 
 def add_dead(connection: Connection, places: Iterable[tuple[int, str]]) -> None:

@@ -36,7 +36,7 @@ ON CONFLICT (minute, queue) DO UPDATE SET
 RETURNING depth
 """
 # A queue in which nothing has ended in that minute has no row yet.
-_SET_DEPTH = """
+SET_DEPTH = """
 INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest, depth)
 VALUES (:minute, :queue, 0, 0, 0, 0, 0, 0, 0, 0, 0, :depth)
 ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
@@ -47,7 +47,7 @@ SELECT name FROM dibs_queues
 WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
 """
 _PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
-_MINUTES = f"""
+MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
 """  # noqa: S608
@@ -114,7 +114,7 @@ def uncounted(connection: Connection, minute: int) -> list[str]:
 
 def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
     """Store the numbers of waiting jobs, and delete the minutes that are too old."""
-    connection.executemany(_SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
+    connection.executemany(SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
     forget(connection, max(each.minute for each in depths))
 
 
@@ -125,7 +125,7 @@ def forget(connection: Connection, now: int) -> None:
 
 def minutes(connection: Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()) -> list[Minute]:
     """Return the statistics by minute and queue. See `Ledger.minutes`."""
-    rows = connection.execute(_MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
+    rows = connection.execute(MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
     return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
 

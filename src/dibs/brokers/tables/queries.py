@@ -116,7 +116,7 @@ AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) >= :since OR starte
 """
 # In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
 # clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
-_FITTING = f"""
+FITTING = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END
 FROM dibs_jobs WHERE seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608 -- of constants
@@ -155,7 +155,7 @@ AND queue || '' BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_
 _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index. A row is a task and a number of jobs. They do not group, so that the reader
 # can check the clock.
-_BACKLOG = (
+BACKLOG = (
     "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ?",
     "SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ?",
 )
@@ -284,7 +284,7 @@ def backlog(
     is_cut = False
     for queue in sorted(queues(connection, prefix=prefix, hidden=hidden)):
         counted: Counter[tuple[str | None, int]] = Counter()
-        for statement in () if is_cut else _BACKLOG:
+        for statement in () if is_cut else BACKLOG:
             rows = connection.execute(statement, (prefix + queue,))
             while not is_cut and (batch := rows.fetchmany(_BATCH)):
                 counted.update(batch)
@@ -323,7 +323,7 @@ def _candidates(
     few = _places(connection, wanted, selection, _FEW)
     if few is None:
         is_of_task = has_tasks and selection.task is not None
-        yield from _scan(connection, _FITTING_OF_TASK if is_of_task else _FITTING, wanted)
+        yield from _scan(connection, _FITTING_OF_TASK if is_of_task else FITTING, wanted)
         return
     for first in range(0, len(few), _CHECKED_AT_ONCE):
         batch = few[first : first + _CHECKED_AT_ONCE]

@@ -11,8 +11,8 @@ from dibs.brokers.tables.connection import Connection
 _FRONT = 1000
 
 # Served by dibs_ready, in its order.
-_NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = ? AND priority < ?"
-_READY = """
+NEXT_PRIORITY = "SELECT max(priority) FROM dibs_jobs WHERE state = 0 AND queue = ? AND priority < ?"
+READY = """
 SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = 0 AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
 """
@@ -35,6 +35,6 @@ def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0)
     limit = _FRONT + extra
     rows = connection.execute(_DUE, (queue, now, limit)).fetchall()
     priority = 2**63 - 1
-    while (priority := connection.execute(_NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
-        rows += connection.execute(_READY, (queue, priority, limit))
+    while (priority := connection.execute(NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
+        rows += connection.execute(READY, (queue, priority, limit))
     return {job_id: since for job_id, enqueued, due in rows if (since := max(enqueued or 0, due or 0)) > 0}

@@ -1,0 +1,62 @@
+"""PostgreSQL's versions of the read statements that depend on the layout of the tables, or on a lazy cursor."""
+
+from __future__ import annotations
+
+from dibs.brokers.sql import moving
+from dibs.brokers.tables import history, queries, ready
+from dibs.brokers.tables.queries import FITS, IN_SCOPE
+from dibs.brokers.tables.schema import select_list
+from dibs.ledger.statistics import Minute
+from dibs.ledger.tally import Sums
+
+# Served by the primary keys. The range of states skips a table that has none of the selected ones, so that a backlog
+# does not hide the finished jobs, nor the reverse. The states from 4 on are in dibs_finished.
+_FITTING = f"""
+SELECT seq, CASE WHEN {FITS} THEN seq END FROM dibs_jobs
+WHERE state BETWEEN CASE WHEN :statuses % 16 = 0 THEN 4 ELSE 0 END AND CASE WHEN :statuses < 16 THEN 3 ELSE 5 END
+AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
+"""  # noqa: S608 -- of constants
+# Each is served by its state's own index. The server groups, which saves sending a row for each job.
+_BACKLOG = {
+    statement: f"SELECT task, count(*) FROM dibs_jobs WHERE state = {state} AND queue = ? GROUP BY task"  # noqa: S608
+    for state, statement in enumerate(queries.BACKLOG)
+}
+
+# Served by dibs_ready, in its order. A priority has two lanes.
+_NEXT_PRIORITY = """
+SELECT max(lane) / 2 FROM dibs_states WHERE state = 0 AND queue = ? AND lane < 2 * least(?, 10)
+"""
+_READY = """
+SELECT id, enqueued, due FROM dibs_jobs WHERE state = 0 AND queue = ?1 AND lane BETWEEN 2 * ?2 AND 2 * ?2 + 1
+ORDER BY lane DESC, xid, seq LIMIT ?3
+"""
+_NEXT_TO_MOVE = f"""
+SELECT seq, {moving.SIZE} FROM dibs_jobs WHERE state = 0 AND queue = ? ORDER BY lane DESC, xid, seq LIMIT ?
+"""  # noqa: S608
+
+_TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
+    "start": "minute",
+    "queue": "substr(queue, length(:low) + 1)",
+    "longest": "max(longest)",
+    "depth": "max(depth)",
+}
+# Served by dibs_minutes_in_order. A minute of a queue may have many rows.
+_MINUTES = f"""
+SELECT {select_list(Minute.__struct_fields__, **_TOTALS)}
+FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} GROUP BY minute, queue ORDER BY minute, queue
+"""  # noqa: S608
+# Served by dibs_minutes_counted.
+_SET_DEPTH = """
+INSERT INTO dibs_minutes (minute, queue, depth) VALUES (:minute, :queue, :depth)
+ON CONFLICT (minute, queue) WHERE depth IS NOT NULL DO UPDATE SET depth = excluded.depth
+"""
+
+REPLACED = {
+    queries.FITTING: _FITTING,
+    **_BACKLOG,
+    ready.NEXT_PRIORITY: _NEXT_PRIORITY,
+    ready.READY: _READY,
+    moving.NEXT["ready"]: _NEXT_TO_MOVE,
+    history.MINUTES: _MINUTES,
+    history.SET_DEPTH: _SET_DEPTH,
+}
