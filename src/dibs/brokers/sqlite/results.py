@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 
+from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
 from dibs.brokers.sqlite.forking import NO_FORK
 from dibs.brokers.sqlite.notifier import map_file, mask_of
 from dibs.brokers.sqlite.store import Store
@@ -36,8 +37,6 @@ _LOOK_EVERY, _LOOK_OFTEN = 1.0, 0.5
 #: The longest rest after a check that finds nothing, in seconds. Other jobs may share bits with the awaited ones and
 #: cause constant wake-ups. The checks must then take at most half of the thread's time.
 _LONGEST_REST = 0.005
-
-_FORGOTTEN = Ending(status="forgotten")
 
 
 class Waiters:
@@ -77,7 +76,7 @@ class ResultWaiter:
         self._prefix = prefix
         self._waiters = waiters
         self._lock = threading.Lock()
-        self._futures: dict[str, list[Future[Ending | None]]] = {}
+        self._watchers = Watchers()
         self._mask = 0
         self._is_closed = False
         self._descriptors: list[int] = []
@@ -94,16 +93,14 @@ class ResultWaiter:
 
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future of the job's end. See `Ledger.watch`."""
-        future: Future[Ending | None] = Future()
         with self._lock:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._store.path} is closed.")
-            is_first = not self._futures
-            self._futures.setdefault(id, []).append(future)
+            is_first = not self._watchers
+            future = self._watchers.add(id)
             self._mask |= mask_of([id])
             self._write()  # before the check, so that any later settle wakes this process
-        future.add_done_callback(lambda _: self._drop(id, future))
-        self._look([id], missing=_FORGOTTEN if is_ours else None)
+        self._look([id], missing=FORGOTTEN if is_ours else None)
         if is_first:
             with self._lock:
                 self._poke()  # the thread was sleeping without a timeout
@@ -122,7 +119,9 @@ class ResultWaiter:
             self._waiters.write(self._slot, 0)
         self.abandon()
         self._store.disconnect(self._connection)
-        self._fail(BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job."))
+        self._watchers.fail(
+            BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job.")
+        )
 
     def abandon(self) -> None:
         """Close the files. A forked child does nothing else, because the word and the slot are its parent's."""
@@ -136,7 +135,7 @@ class ResultWaiter:
             with self._lock:
                 if self._is_closed:
                     return
-                ids = list(self._futures)
+                ids = self._watchers.ids()
             timeout = (_LOOK_OFTEN if self._slot is None else _LOOK_EVERY) if ids else None
             is_woken = is_readable(reading, timeout)
             if is_woken:
@@ -147,7 +146,7 @@ class ResultWaiter:
             begun = time.monotonic()
             if not ids:
                 continue
-            if self._look(ids, missing=_FORGOTTEN, is_checked=not is_woken):
+            if self._look(ids, missing=FORGOTTEN, is_checked=not is_woken):
                 with self._lock:
                     self._renew_mask()
             else:
@@ -167,36 +166,14 @@ class ResultWaiter:
                     self._store.check(self._connection)
                 ended = queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
         except BrokerError as error:
-            self._fail(error)
+            self._watchers.fail(error)
             return 0
-        for job_id, ending in ended.items():
-            with self._lock:
-                futures = self._futures.pop(job_id, [])
-            for future in futures:
-                if future.set_running_or_notify_cancel():
-                    future.set_result(ending)
+        self._watchers.resolve(ended)
         return len(ended)
-
-    def _fail(self, error: BrokerError) -> None:
-        with self._lock:
-            futures = [future for each in self._futures.values() for future in each]
-            self._futures.clear()
-        for future in futures:
-            if future.set_running_or_notify_cancel():
-                future.set_exception(error)
-
-    def _drop(self, job_id: str, future: Future[Ending | None]) -> None:
-        """Forget a future that was cancelled."""
-        with self._lock:
-            futures = self._futures.get(job_id, [])
-            if future in futures:
-                futures.remove(future)
-                if not futures:
-                    del self._futures[job_id]
 
     def _renew_mask(self) -> list[str]:
         """Write the mask of the awaited jobs, and return their ids."""
-        ids = list(self._futures)
+        ids = self._watchers.ids()
         self._mask = mask_of(ids)
         self._write()
         return ids
