@@ -1,0 +1,125 @@
+-- The workers, how they know that others are alive, and how they are woken. liveness.py has the rules.
+
+-- Every worker that is not known to be dead. A claim locks its worker's row FOR KEY SHARE and a recovery FOR UPDATE,
+-- so they exclude each other.
+CREATE TABLE dibs_workers (
+    id                  bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    slot                bigint NOT NULL,  -- not used by this engine
+    pid                 bigint NOT NULL,
+    started             bigint NOT NULL,
+    host                text NOT NULL,
+    boot                text NOT NULL,    -- random; a replica that lagged can give the same id to another worker
+    lock                text NOT NULL,    -- not used by this engine
+    queues              text NOT NULL,    -- JSON, with the namespace
+    schedules_namespace text COLLATE "C",
+    schedules           bytea
+) WITH (vacuum_truncate = off);
+
+-- One row per worker. Unlogged, so a crash or a failover empties it.
+CREATE UNLOGGED TABLE dibs_sessions (
+    worker bigint NOT NULL,
+    beat   timestamptz NOT NULL,  -- its last heartbeat
+    steady timestamptz NOT NULL,  -- since when its heartbeats have been regular
+    lease  interval NOT NULL,
+    boot   timestamptz,           -- the start of the server to which it connected; NULL if it has not returned
+    lock   bigint,                -- the advisory lock of its connection; NULL behind a pooler
+    status bytea,                 -- JSON
+    PRIMARY KEY (worker, beat)    -- newest first, the first entry is the live one, however old a snapshot is
+) WITH (vacuum_truncate = off);
+
+CREATE FUNCTION dibs_session_1(of_worker bigint) RETURNS dibs_sessions LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    latest dibs_sessions;
+BEGIN
+    SELECT * INTO latest FROM dibs_sessions WHERE worker = of_worker ORDER BY beat DESC LIMIT 1;
+    RETURN latest;
+END $$;
+
+-- Ties a new connection to a worker. False: the worker was taken for dead.
+CREATE FUNCTION dibs_attach_1(me bigint, token text, my_lock bigint, seconds float8) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    absent bigint[];
+BEGIN
+    PERFORM FROM dibs_workers WHERE id = me AND boot = token FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    PERFORM set_config('synchronous_commit', 'off', true), pg_advisory_lock(my_lock);
+    DELETE FROM dibs_sessions WHERE worker = me;
+    INSERT INTO dibs_sessions (worker, beat, steady, lease, boot, lock)
+    VALUES (me, clock_timestamp(), clock_timestamp(), make_interval(secs => seconds), pg_postmaster_start_time(), my_lock);
+    -- The leases of the workers whose rows a crash has removed begin now.
+    absent := ARRAY(SELECT id FROM dibs_workers WHERE (dibs_session_1(id)).worker IS NULL FOR UPDATE SKIP LOCKED);
+    INSERT INTO dibs_sessions (worker, beat, steady, lease)
+    SELECT id, clock_timestamp(), clock_timestamp(), make_interval(secs => seconds)
+    FROM unnest(absent) AS id WHERE (dibs_session_1(id)).worker IS NULL;
+    RETURN true;
+END $$;
+
+-- Renews a lease, and stores the status unless it is NULL. Returns no row if the worker must attach again.
+CREATE FUNCTION dibs_beat_1(me bigint, new_status bytea) RETURNS TABLE (has_peers boolean, has_cancels boolean)
+LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
+SET jit = off AS $$
+DECLARE
+    previous timestamptz;
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true) FROM dibs_workers WHERE id = me FOR KEY SHARE;
+    previous := (dibs_session_1(me)).beat;
+    UPDATE dibs_sessions
+    SET beat = clock_timestamp(), status = coalesce(new_status, status),
+        steady = CASE WHEN clock_timestamp() > beat + lease / 3 THEN clock_timestamp() ELSE steady END
+    WHERE worker = me AND beat = previous AND boot = pg_postmaster_start_time();
+    IF FOUND THEN
+        RETURN QUERY SELECT EXISTS (SELECT FROM dibs_workers WHERE id <> me), EXISTS (SELECT FROM dibs_cancels);
+    END IF;
+END $$;
+
+-- Whether a worker's connection has ended on this run of the server. It never waits: a waiting statement holds a
+-- snapshot. The shared mode keeps two workers that ask from misleading each other.
+CREATE FUNCTION dibs_is_unlocked_1(its dibs_sessions) RETURNS boolean LANGUAGE sql
+RETURN coalesce(CASE WHEN its.boot = pg_postmaster_start_time() THEN pg_try_advisory_xact_lock_shared(its.lock) END, false);
+
+-- The workers that seem dead to this one, each with its last heartbeat. A new worker cannot know whether the others
+-- were cut off, so it allows them four leases.
+CREATE FUNCTION dibs_suspects_1(me bigint, judges_locks boolean, is_new boolean)
+RETURNS TABLE (suspect bigint, last_beat text) LANGUAGE plpgsql AS $$
+DECLARE
+    moment timestamptz := clock_timestamp();
+    mine dibs_sessions := dibs_session_1(me);
+    leases integer := CASE WHEN moment > mine.beat + mine.lease / 3 THEN NULL
+                           WHEN moment > mine.steady + mine.lease THEN 1 WHEN is_new THEN 4 END;
+    its dibs_sessions;
+BEGIN
+    FOR suspect IN SELECT id FROM dibs_workers WHERE id <> me LOOP
+        its := dibs_session_1(suspect);
+        last_beat := its.beat;
+        IF judges_locks AND dibs_is_unlocked_1(its)
+            OR moment > greatest(its.beat, pg_postmaster_start_time()) + its.lease * leases
+            OR its.worker IS NULL AND leases = 1 THEN
+            RETURN NEXT;
+        END IF;
+    END LOOP;
+END $$;
+
+-- Transactions that notify commit one at a time, across the whole server. So of those that began within the same
+-- 10 ms, only one at a time notifies, and none waits. A listener keeps looking for a while after a notification.
+-- The start of the transaction counts, or a long one would collect locks.
+CREATE FUNCTION dibs_notify_rarely_1(channel text, payload text) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_try_advisory_xact_lock(
+        hashtext(channel || payload), (floor(date_part('epoch', now()) * 100)::bigint % 1000000)::integer
+    ) THEN
+        PERFORM pg_notify(channel, payload);
+    END IF;
+END $$;
+
+-- Wakes the idle workers of a queue at the commit. wakeups.py lists the payloads.
+CREATE FUNCTION dibs_wake_1(queue text) RETURNS void LANGUAGE sql
+RETURN dibs_notify_rarely_1('dibs', 'q' || left(queue, 1000));
+
+-- Wakes the processes that wait for results.
+CREATE FUNCTION dibs_wake_waiters_1() RETURNS void LANGUAGE sql
+RETURN dibs_notify_rarely_1('dibs.ends', '');
