@@ -32,7 +32,9 @@ FLOORS = {
     "dibs.brokers.waitlist": 1,
     "dibs.brokers.move_contract": 1,
     "dibs.brokers.rabbitmq_options": 1,
+    "dibs.brokers.postgres_options": 1,
     "dibs.brokers.memory": 2,
+    "dibs.brokers.postgres": 2,
     "dibs.brokers.sqlite": 2,
     "dibs.brokers.rabbitmq": 2,
     "dibs.brokers": 3,
@@ -65,6 +67,7 @@ DRIVERS = {
     "pytest": ("dibs.pytest_plugin",),
     "sqlalchemy": ("dibs.brokers.sqlite.savepoints",),
     **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),
+    "psycopg": ("dibs.brokers.postgres",),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file. Its gate spools large jobs to one.

@@ -28,9 +28,9 @@ def connect(
         namespace: a prefix for every name in the broker, so that several apps can share it.
         handover_timeout: the most seconds that `send` waits for the broker.
         may_declare: False declares no queues or exchanges, for RabbitMQ users who lack that permission.
-        may_create: False makes a missing SQLite file an error.
-        own_queues: if given, the broker is an app's. It then hides the queues of other apps that share its SQLite
-            file, but never these, nor those that it declares.
+        may_create: False makes a missing SQLite file or PostgreSQL schema an error.
+        own_queues: if given, the broker is an app's. It then hides the queues of other apps that share its
+            database, but never these, nor those that it declares.
 
     Raises:
         BadURL: the URL is invalid, or its broker's driver is not installed.

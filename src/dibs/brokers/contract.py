@@ -85,6 +85,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     has_ledger: bool
     #: `cancel` and the ledger report a job's current state. If False, they lag slightly behind.
     is_ledger_exact: bool
+    #: `send_in` merges the calls of a unique task at once. If False, it stores them, and a worker merges them later.
+    merges_in_transaction: bool = False
     #: The maximum size of a body, in bytes.
     body_bytes: int
 

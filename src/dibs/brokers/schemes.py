@@ -43,7 +43,7 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     examples: tuple[str, ...]
     driver: Driver | None = None
 
-    #: The names of the URL's options. None: the options are ignored.
+    #: The names of the URL's options. None: any name is accepted.
     options: frozenset[str] | None = None
     #: The options whose values are paths. They are made absolute, and may contain an '@'.
     path_options: tuple[str, ...] = ()
@@ -54,6 +54,9 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
 
     #: The server's default port. 0: the broker has no server.
     port: int = 0
+    #: libpq's rules apply: the host is optional, and a '+' in an option is not a blank. A `+driver` after the scheme,
+    #: as SQLAlchemy writes it, is ignored.
+    is_libpq: bool = False
     #: The URL's path is a file on this machine. A relative one depends on the working directory.
     is_file: bool = False
     #: Other processes can reach the broker. Unlike `Capabilities.is_shared`, this needs no connection.
@@ -76,6 +79,20 @@ def _connect_sqlite(address: Address, settings: BrokerSettings) -> Broker:
 
     engine = SqliteEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
     return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
+
+
+def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
+    from dibs.brokers.postgres.engine import PostgresEngine  # noqa: PLC0415
+    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
+
+    engine = PostgresEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
+    return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
+
+
+def _check_postgres(address: Address) -> None:
+    from dibs.brokers.postgres_options import check  # noqa: PLC0415 -- keeps `import dibs` light
+
+    check(address)
 
 
 def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
@@ -102,6 +119,17 @@ def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
     return SqlBroker(MemoryEngine())  # each app has its own database, so it needs no namespace
 
 
+_POSTGRES = Scheme(
+    connect=_connect_postgres,
+    examples=("postgresql://user:password@host/database",),
+    driver=Driver(
+        module="psycopg", extra="postgres", if_missing="postgresql:// URLs need psycopg 3, which is not installed."
+    ),
+    check=_check_postgres,
+    port=5432,
+    is_libpq=True,
+    is_database=True,
+)
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})
 _AMQP = Scheme(
     connect=_connect_rabbitmq,
@@ -126,6 +154,8 @@ SCHEMES: Mapping[str, Scheme] = {
         is_file=True,
         is_database=True,
     ),
+    "postgresql": _POSTGRES,
+    "postgres": msgspec.structs.replace(_POSTGRES, examples=()),
     "amqp": _AMQP,
     "amqps": msgspec.structs.replace(
         _AMQP, examples=("amqps://…",), options=_AMQP_OPTIONS | {"cacert", "cert", "key"}, with_tls=None, port=5671

@@ -81,6 +81,8 @@ def parse(url: str) -> Address:
     name = name.lower()
     if not separator:
         raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one has none.")
+    if (plain := name.partition("+")[0]) in SCHEMES and SCHEMES[plain].is_libpq:
+        name = plain
     if (scheme := SCHEMES.get(name)) is None:
         shown = f"scheme {name!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", name) else "scheme"
         raise BadURL(f"Unknown {shown} in the broker URL. Use {_list_examples()}.")
@@ -114,7 +116,7 @@ def parse(url: str) -> Address:
         )
     if address.path == ":memory:":
         raise BadURL("An SQLite database in memory can't be a queue. For tests, use memory://.")
-    if scheme.has_server and not address.hosts:
+    if scheme.has_server and not address.hosts and not scheme.is_libpq:
         raise BadURL(f"{address.masked} names no host. Write {name}://user:password@host/vhost.")
     return address
 

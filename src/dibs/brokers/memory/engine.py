@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 
-from dibs.brokers.contract import Capabilities
+from msgspec.structs import replace
+
 from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier
 from dibs.brokers.memory.session import MemorySession, MemoryWorkerSession
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.tables import pruning
@@ -35,21 +37,8 @@ class MemoryEngine(Engine):
         on_commit: receives the changes of each transaction, under the database's lock.
     """
 
-    capabilities = Capabilities(
-        server="memory",
-        is_durable=False,
-        is_shared=False,
-        priorities=10,
-        delay_step=0.001,
-        has_atomic_settle=True,
-        pushes_deliveries=False,
-        refuses_duplicates=True,
-        counts_deaths=True,
-        counts_held=True,
-        lists_queues=True,
-        has_ledger=True,
-        is_ledger_exact=True,
-        body_bytes=512 * 1024 * 1024,
+    capabilities = replace(
+        CAPABILITIES, server="memory", is_durable=False, is_shared=False, body_bytes=512 * 1024 * 1024
     )
     location = "memory://"
 
@@ -96,11 +85,11 @@ class MemoryEngine(Engine):
 
     def send_in(self, connection: object, jobs: NewJobs) -> None:  # noqa: ARG002
         """Raise `BadOption`: the caller has no connection to this database."""
-        raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
+        raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
-    def join(self, queues: Sequence[str]) -> MemoryWorkerSession:
-        """See `Engine.join`."""
-        return MemoryWorkerSession(self.database, self.notifier, queues)
+    def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
+        """See `Engine.consume`."""
+        return SqlConsumer(MemoryWorkerSession(self.database, self.notifier, queues), queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:  # noqa: ARG002
         """See `Engine.watch`. Each app has its own database, so there is no prefix."""

@@ -6,9 +6,8 @@ from collections.abc import Collection, Generator, Sequence
 from functools import partial
 from itertools import islice
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, Merged, PurgeState, Queue, QueueInfo
+from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.sql import counts
-from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.dead import BATCH, DeadLetters
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.gate import merges
@@ -93,11 +92,11 @@ class SqlBroker:
         self._engine.send_in(connection, jobs)
         return jobs.merged or None
 
-    def consume(self, queues: Sequence[str], *, limit: int) -> SqlConsumer:
+    def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:
         """See `Broker.consume`."""
         del limit  # a job is claimed only when it is asked for
         stored = [self._prefix + name for name in dict.fromkeys(queues)]
-        return SqlConsumer(self._engine.join(stored), stored, prefix=self._prefix)
+        return self._engine.consume(stored, prefix=self._prefix)
 
     def queues(self, names: Collection[str] = ()) -> list[QueueInfo]:
         """Return the app's queues and the existing ones among `names`, by name."""

@@ -13,10 +13,10 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol, TypeVar
 
-from dibs.brokers.contract import Capabilities
+from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.job_table import JobTable
-from dibs.brokers.sql.rows import NewJobs
+from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.workers import Worker
 from dibs.brokers.tables.connection import Connection
@@ -25,17 +25,40 @@ from dibs.errors import BrokerError
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
-from dibs.model.message import Delivery
+from dibs.model.message import Delivery, now_ms
 
 _T = TypeVar("_T")
+
+#: What every engine can do. An engine replaces the values in which it differs.
+CAPABILITIES = Capabilities(
+    server="",
+    is_durable=True,
+    is_shared=True,
+    priorities=10,
+    delay_step=0.001,
+    has_atomic_settle=True,
+    pushes_deliveries=False,
+    refuses_duplicates=True,
+    counts_deaths=True,
+    counts_held=True,
+    lists_queues=True,
+    has_ledger=True,
+    is_ledger_exact=True,
+    merges_in_transaction=True,
+    body_bytes=MAX_BODY_BYTES,
+)
 
 
 class Engine(Protocol):
     """One database. Thread-safe. It connects at first use, and again after `close` or a fork."""
 
-    capabilities: Capabilities
     #: Names the database in messages. It contains no password.
     location: str
+
+    @property
+    @abstractmethod
+    def capabilities(self) -> Capabilities:
+        """See `Broker.capabilities`."""
 
     @abstractmethod
     def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[Session]:
@@ -58,8 +81,8 @@ class Engine(Protocol):
         """Do as `send` in the caller's own transaction, without a commit. See `Broker.send_in`."""
 
     @abstractmethod
-    def join(self, queues: Sequence[str]) -> WorkerSession:
-        """Register a worker of these queues with `workers.register`. The names include the namespace."""
+    def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
+        """Register a worker, and run an `SqlConsumer` on its `WorkerSession`. The names include the namespace."""
 
     @abstractmethod
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
@@ -68,6 +91,10 @@ class Engine(Protocol):
     @abstractmethod
     def close(self) -> None:
         """Close all sessions. Safe to call twice."""
+
+    def now(self) -> int:
+        """Return the time by which stored times are compared, in ms since 1970. Opens nothing."""
+        return now_ms()
 
     def is_interrupted(self) -> bool:
         """Tell whether a signal handler or finalizer has interrupted this thread's call. Only `send` works then."""
@@ -109,7 +136,7 @@ class Session(Protocol):
 
     @abstractmethod
     def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[object]:
-        """Run a write transaction that excludes other writers. Any exception rolls it back.
+        """Run a write transaction. Any exception rolls it back. Other writers may run too: see `JobTable.lock`.
 
         Args:
             size: an estimate of the bytes that it writes.

@@ -10,9 +10,11 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
-from dibs.brokers.contract import Capabilities
-from dibs.brokers.sql.engine import Engine
-from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
+from msgspec.structs import replace
+
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.engine import CAPABILITIES, Engine, WorkerSession
+from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import caller_transaction, diagnostics
 from dibs.brokers.sqlite.database import OpenDatabase
 from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, is_held, refuse_deadlock
@@ -21,7 +23,6 @@ from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.space import Space
 from dibs.brokers.sqlite.store import Store, check_path
-from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
 from dibs.brokers.tables.schema import SCHEMA_VERSION, write_version
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import Ending
@@ -43,22 +44,7 @@ class SqliteEngine(Engine):
         may_create: create the file if it is missing.
     """
 
-    capabilities = Capabilities(
-        server=f"SQLite {sqlite3.sqlite_version}",
-        is_durable=True,
-        is_shared=True,
-        priorities=10,
-        delay_step=0.001,
-        has_atomic_settle=True,
-        pushes_deliveries=False,
-        refuses_duplicates=True,
-        counts_deaths=True,
-        counts_held=True,
-        lists_queues=True,
-        has_ledger=True,
-        is_ledger_exact=True,
-        body_bytes=MAX_BODY_BYTES,
-    )
+    capabilities = replace(CAPABILITIES, server=f"SQLite {sqlite3.sqlite_version}")
 
     def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
         self._path = Path(address.path or "")
@@ -120,8 +106,12 @@ class SqliteEngine(Engine):
             self._space.admit_aside(jobs.size)
             caller_transaction.store_in(unwrapped, jobs, self._path, may_share=self._may_share)
 
-    def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
-        """See `Engine.join`."""
+    def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
+        """See `Engine.consume`."""
+        return SqlConsumer(self.join(queues), queues, prefix=prefix)
+
+    def join(self, queues: Sequence[str]) -> WorkerSession:
+        """Register a worker."""
         return self._open().join(queues)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:

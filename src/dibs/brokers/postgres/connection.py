@@ -1,0 +1,365 @@
+"""One connection to the server, on libpq's pipeline. It implements `dibs.brokers.tables.connection.Connection`.
+
+    first, second = connection.execute(one), connection.execute(other)  # only queued
+    first.fetchall(), second.fetchall()  # one round trip
+
+A statement's error is raised by the call that sends it, as a `BrokerError`. Every wait has a bound, and yields to
+gevent. No statement is prepared, so the connection works through a transaction pooler.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import Any
+
+import psycopg
+from psycopg import pq
+from psycopg.abc import Buffer
+from psycopg.adapt import AdaptersMap, Transformer
+from psycopg.pq.abc import PGconn, PGresult
+from psycopg.types.numeric import NumericBinaryLoader
+
+from dibs.brokers.postgres import errors
+from dibs.brokers.postgres.binding import Bound, Values
+from dibs.errors import BrokerError, StoreGone
+
+_BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
+_BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
+_COMMIT = b"COMMIT"
+_ROLLBACK = b"ROLLBACK"
+#: A snapshot blocks nobody, and its reader may be slow. Its plans must use the indexes, whatever the statistics say.
+_FOR_READING = b"""
+SELECT set_config('idle_in_transaction_session_timeout', '10min', true), set_config('enable_seqscan', 'off', true),
+       set_config('enable_bitmapscan', 'off', true), set_config('enable_hashjoin', 'off', true),
+       set_config('enable_mergejoin', 'off', true), set_config('max_parallel_workers_per_gather', '0', true)
+"""
+
+_SYNC = int(pq.ExecStatus.PIPELINE_SYNC)
+_FAILED = int(pq.ExecStatus.FATAL_ERROR)
+
+#: A statement's text and parameters, and the cursor that gets its result.
+_Queued = tuple[bytes, Values | tuple[None, None, None], "Cursor | None"]
+_NO_VALUES = None, None, None
+
+
+class Cursor:
+    """The result of a queued statement. Reading it sends the statement."""
+
+    __slots__ = ("_connection", "_rows", "results")
+
+    def __init__(self, connection: PostgresConnection) -> None:
+        self._connection = connection
+        self._rows: Iterator[Any] | None = None
+        #: One for each set of parameters.
+        self.results: list[PGresult] = []
+
+    @property
+    def rowcount(self) -> int:
+        """The number of changed rows."""
+        return sum(result.command_tuples or 0 for result in self._wait())
+
+    def fetchone(self) -> Any:
+        """Return the next row, or None."""
+        return next(iter(self), None)
+
+    def fetchmany(self, size: int, /) -> list[Any]:
+        """Return at most `size` rows. The server has sent all of them."""
+        return list(islice(self, size))
+
+    def fetchall(self) -> list[Any]:
+        """Return the remaining rows."""
+        return list(self)
+
+    def __iter__(self) -> Iterator[Any]:
+        if self._rows is None:
+            rows: list[Any] = []
+            for result in self._wait():
+                rows += self._connection.load(result)
+            self._rows = iter(rows)
+        return self._rows
+
+    def _wait(self) -> list[PGresult]:
+        if not self.results:
+            self._connection.flush()
+        return self.results
+
+
+class PostgresConnection:
+    """Used by one thread at a time. In a forked child it is closed, and the parent's is not affected.
+
+    Args:
+        options: for libpq.
+        bind: returns the server's form of a statement.
+        location: names the database in errors.
+        timeout: the most seconds that the server may stay silent while an answer is due.
+    """
+
+    def __init__(
+        self, options: Mapping[str, Any], bind: Callable[[str], Bound], location: str, timeout: float
+    ) -> None:
+        self._bind = bind
+        self._location = location
+        self.timeout = timeout
+        #: A pooler may give each transaction another session of the server.
+        self.is_pooled = False
+        #: The schema's random id.
+        self.installation = ""
+        self.round_trips = 0
+        self.statements = 0
+        self.is_closed = False
+        self._queued: list[_Queued] = []
+        #: The statements that begin the current block's transaction; empty outside a block.
+        self._opening: tuple[bytes, ...] = ()
+        self._has_begun = False
+        #: The statement that each transaction starts with, if the session cannot keep settings.
+        self._settings: tuple[bytes, ...] = ()
+        self._driver = _Driver.connect(autocommit=True, **options)
+        self._libpq: PGconn = self._driver.pgconn
+        self._socket = self._libpq.socket
+        self._libpq.enter_pipeline_mode()
+        self._loader = Transformer(_ADAPTERS)
+        _OPEN.add(self)
+
+    @property
+    def server_version(self) -> int:
+        """As 150004 for 15.4."""
+        return self._libpq.server_version
+
+    def configure(self, settings: str, *, backend: int) -> None:
+        """Apply settings to all later transactions.
+
+        Args:
+            settings: a statement in which `{is_local}` is the last argument of each `set_config`.
+            backend: the result of `pg_backend_pid()`. A pooler tells its clients another number.
+        """
+        self.is_pooled = backend != self._libpq.backend_pid
+        statement = settings.format(is_local=self.is_pooled).encode()
+        if self.is_pooled:
+            self._settings = (statement,)
+        else:
+            self._exchange([(statement, _NO_VALUES, None)])
+
+    def execute(self, statement: str, parameters: Any = (), /) -> Cursor:
+        """Queue a statement with a sequence or a mapping of parameters."""
+        bound, cursor = self._bind(statement), Cursor(self)
+        self._queued.append((bound.text, bound.encode(parameters), cursor))
+        return cursor
+
+    def executemany(self, statement: str, parameters: Iterable[Any], /) -> Cursor:
+        """Queue a statement once for each set of parameters."""
+        bound, cursor = self._bind(statement), Cursor(self)
+        self._queued += [(bound.text, bound.encode(each), cursor) for each in parameters]
+        return cursor
+
+    def execute_verbatim(self, statement: str) -> None:
+        """Queue a statement that has no parameters, and whose names are qualified."""
+        self._queued.append((statement.encode(), _NO_VALUES, None))
+
+    def flush(self) -> None:
+        """Send the queued statements, and wait for their results. Outside `transaction`, this commits them."""
+        if not self._opening:
+            self._finish(is_write=False)
+        elif self._queued:
+            self._exchange(self._take(self._opening))
+
+    def commit(self) -> None:
+        """Send the queued statements and commit, in one round trip. Later ones are in a new transaction."""
+        self._finish(is_write=True)
+
+    @contextmanager
+    def transaction(self, *, is_snapshot: bool = False) -> Iterator[None]:
+        """Commit the block's statements together, or roll them back. An inner block is part of the outer one.
+
+        Args:
+            is_snapshot: the statements only read, and all see the same state.
+        """
+        if self._opening:
+            yield
+            return
+        self.flush()
+        self._opening = (_BEGIN_SNAPSHOT, *self._settings, _FOR_READING) if is_snapshot else (_BEGIN, *self._settings)
+        try:
+            yield
+            self._finish(is_write=not is_snapshot)
+        except BaseException:
+            self._roll_back()
+            raise
+        finally:
+            self._opening = ()
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Leave no statement queued after the block, unless it is inside a transaction."""
+        try:
+            yield
+        except BaseException:
+            if not self._opening:
+                self._queued = []
+            raise
+        if not self._opening:
+            self.flush()
+
+    def load(self, result: PGresult) -> list[Any]:
+        """Return the rows of a result."""
+        if not (count := result.ntuples):
+            return []
+        self._loader.set_pgresult(result)
+        rows = self._loader.load_rows(0, count, tuple)
+        self._loader.set_pgresult(None)
+        return rows
+
+    def fileno(self) -> int:
+        """Return the socket, which is readable when a notification has arrived or the connection has ended."""
+        return self._socket
+
+    def notifications(self) -> list[tuple[str, str]]:
+        """Return the channel and payload of those that have arrived. Never blocks. Call it after statements too."""
+        self._refuse_closed()
+        try:
+            while self._wait(select.POLLIN, 0):
+                self._libpq.consume_input()
+        except psycopg.Error as error:
+            self.close()
+            raise errors.lost(self._location, str(error)) from error
+        return [(each.relname.decode(), each.extra.decode()) for each in iter(self._libpq.notifies, None)]
+
+    def is_usable(self) -> bool:
+        """Tell without a round trip whether an idle connection is still open. The server says goodbye first."""
+        return not self.is_closed and not self._wait(select.POLLIN, 0)
+
+    def close(self) -> None:
+        """Disconnect, which rolls back. Never blocks. Safe to call twice."""
+        self.is_closed = True
+        self._has_begun = False
+        self._libpq.finish()
+
+    def _take(self, opening: tuple[bytes, ...]) -> list[_Queued]:
+        """Empty the queue. Return its statements, after those that begin a transaction if none has begun."""
+        queued, self._queued = self._queued, []
+        if not self._has_begun:
+            queued[:0] = [(text, _NO_VALUES, None) for text in opening]
+            self._has_begun = True
+        return queued
+
+    def _finish(self, *, is_write: bool) -> None:
+        if self._has_begun or (self._queued and self._settings):
+            queued = [*self._take(self._opening or (_BEGIN, *self._settings)), (_COMMIT, _NO_VALUES, None)]
+        elif self._queued:
+            queued = self._take(())  # the server runs the statements of one round trip as one transaction
+        else:
+            return
+        try:
+            self._exchange(queued, is_committing=is_write)
+        except BrokerError:
+            self._roll_back()
+            raise
+        self._has_begun = False
+
+    def _roll_back(self) -> None:
+        self._queued = []
+        self._has_begun = False
+        if not self.is_closed and self._libpq.transaction_status != pq.TransactionStatus.IDLE:
+            with suppress(errors.ConnectionLost):  # which rolls back too
+                self._exchange([(_ROLLBACK, _NO_VALUES, None)])
+
+    def _exchange(self, queued: list[_Queued], *, is_committing: bool = False) -> None:
+        """Make one round trip."""
+        self._refuse_closed()
+        self.round_trips += 1
+        self.statements += len(queued)
+        results: list[PGresult] = []
+        try:
+            self._send(queued)
+            self._receive(results)
+        except (psycopg.Error, TimeoutError) as error:
+            self.close()
+            cause = next((_message(result) for result in results if result.status == _FAILED), str(error))
+            raise errors.lost(self._location, cause, is_uncertain=is_committing) from error
+        except BaseException:  # such as KeyboardInterrupt; the answers that are due would be taken for later ones
+            self.close()
+            raise
+        for result in results:
+            if result.status == _FAILED:
+                sqlstate = (result.error_field(pq.DiagnosticField.SQLSTATE) or b"").decode()
+                failure = errors.translate(sqlstate, _message(result), self._location, is_committing=is_committing)
+                if isinstance(failure, errors.ConnectionLost | StoreGone):
+                    self.close()
+                raise failure
+        for (_, _, cursor), result in zip(queued, results, strict=True):
+            if cursor is not None:
+                cursor.results.append(result)
+
+    def _send(self, queued: list[_Queued]) -> None:
+        libpq = self._libpq
+        for text, (values, types, formats), _ in queued:
+            libpq.send_query_params(text, values, types, formats, pq.Format.BINARY)
+        libpq.pipeline_sync()
+        while libpq.flush():
+            self._await(select.POLLIN | select.POLLOUT)
+
+    def _receive(self, results: list[PGresult]) -> None:
+        libpq = self._libpq
+        while True:
+            while libpq.is_busy():
+                self._await(select.POLLIN)
+            if (result := libpq.get_result()) is None:
+                if libpq.status != pq.ConnStatus.OK:
+                    raise psycopg.OperationalError("the server closed the connection")
+            elif result.status == _SYNC:
+                return
+            else:
+                results.append(result)
+
+    def _await(self, events: int) -> None:
+        if not self._wait(events, self.timeout):
+            raise TimeoutError(f"the server did not answer within {self.timeout:g} s")
+        self._libpq.consume_input()
+
+    def _wait(self, events: int, timeout: float) -> bool:
+        poller = select.poll()  # looked up each time, because gevent replaces it
+        poller.register(self._socket, events)
+        return bool(poller.poll(timeout * 1000))
+
+    def _refuse_closed(self) -> None:
+        if self.is_closed:
+            raise errors.lost(self._location, "it is closed")
+
+
+class _Driver(psycopg.Connection[Any]):
+    def __del__(self) -> None:
+        """Give no warning: programs need not close an app, and libpq's own finalizer disconnects."""
+
+
+class _NumberLoader(NumericBinaryLoader):
+    """The sum of integers is a `numeric`. Shared code expects what SQLite returns."""
+
+    def load(self, data: Buffer) -> Any:
+        number = super().load(data)
+        return int(number) if number == number.to_integral_value() else float(number)
+
+
+def _message(result: PGresult) -> str:
+    """Return an error's first line. The details may quote a job's arguments."""
+    text = result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or result.error_message
+    return text.decode(errors="replace")
+
+
+def _drop_inherited() -> None:
+    """Close a forked child's copies of the sockets. They would keep the locks of a dead parent."""
+    for connection in list(_OPEN):
+        if not connection.is_closed:
+            nowhere = os.open(os.devnull, os.O_RDWR)
+            os.dup2(nowhere, connection.fileno(), inheritable=False)  # so that libpq's goodbye reaches no server
+            os.close(nowhere)
+            connection.close()
+
+
+_ADAPTERS = AdaptersMap(psycopg.adapters)
+_ADAPTERS.register_loader("numeric", _NumberLoader)
+_OPEN: weakref.WeakSet[PostgresConnection] = weakref.WeakSet()
+os.register_at_fork(after_in_child=_drop_inherited)

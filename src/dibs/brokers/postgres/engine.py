@@ -1,0 +1,150 @@
+"""The engine for a PostgreSQL server. `dibs.brokers.sql.engine.Engine` states the contract."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, closing, contextmanager
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import Capabilities, Consumer
+from dibs.brokers.postgres import installer
+from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.producer import BODY_BYTES, Producer
+from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.shared_session import SharedSession
+from dibs.brokers.sql.engine import CAPABILITIES, Engine
+from dibs.brokers.sql.rows import NewJobs
+from dibs.errors import BrokerBusy
+from dibs.ledger.job_info import Ending
+from dibs.model.facts import Facts
+from dibs.model.url import Address
+
+if TYPE_CHECKING:
+    from dibs.brokers.postgres.caller_transaction import CallerTransactions
+    from dibs.brokers.postgres.results import Results
+
+#: The most seconds that a health check waits for each step.
+_CHECK_TIMEOUT = 3.0
+# It writes a row and waits for the disk, and for a synchronous standby.
+_CHECK = "UPDATE dibs_meta SET version = version"
+# A lock of a transaction works through a pooler too. The server must not end this one for being idle.
+_LOCK_MOVES = """
+SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1),
+       set_config('idle_in_transaction_session_timeout', '0', true)
+"""
+
+
+class PostgresEngine(Engine):
+    """One schema of one database. All threads share one connection, and each consumer has another.
+
+    Args:
+        address: with checked options.
+        handover_timeout: the most seconds that a call waits for the server.
+        may_create: create the schema if it is missing.
+    """
+
+    def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
+        self._database = Database(address, timeout=handover_timeout, may_create=may_create)
+        self.location = self._database.location
+        self._shared = SharedSession(self._database)
+        self._producer = Producer(self._database, self._shared)
+        self._consumers: weakref.WeakSet[Consumer] = weakref.WeakSet()
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """The server's version is known once a connection has been made."""
+        return replace(CAPABILITIES, server=self._database.server, merges_in_transaction=False, body_bytes=BODY_BYTES)
+
+    def session(self, *, checks_deadlock: bool = False) -> AbstractContextManager[PostgresSession]:  # noqa: ARG002
+        """Lend the process's shared session. See `Engine.session`."""
+        return self._shared.lend()
+
+    @contextmanager
+    def snapshot(self) -> Iterator[PostgresConnection]:
+        """See `Engine.snapshot`."""
+        with self._shared.lend() as session, session.connection.transaction(is_snapshot=True):
+            yield session.connection
+
+    def now(self) -> int:
+        """See `Engine.now`."""
+        return self._database.clock.now()
+
+    def send(self, jobs: NewJobs) -> None:
+        """See `Producer.send`."""
+        self._producer.send(jobs)
+
+    def send_in(self, connection: object, jobs: NewJobs) -> None:
+        """See `Engine.send_in`."""
+        self._callers.store(connection, jobs)
+
+    def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
+        """See `Engine.consume`. The shared connection is closed until its next use, so that a worker has only one."""
+        from dibs.brokers.postgres.consumer import PostgresConsumer  # noqa: PLC0415 -- producers do not need it
+
+        self._shared.close()
+        consumer = PostgresConsumer(self._database, queues, prefix=prefix)
+        self._consumers.add(consumer)
+        return consumer
+
+    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
+        """See `Engine.watch`."""
+        return self._results.watch(job_id, prefix=prefix, is_ours=is_ours)
+
+    def close(self) -> None:
+        """See `Engine.close`."""
+        for consumer in list(self._consumers):
+            consumer.close()
+        if "_results" in vars(self):
+            self._results.close()
+        self._shared.close()
+
+    def is_interrupted(self) -> bool:
+        """See `Engine.is_interrupted`."""
+        return self._shared.is_lent_here()
+
+    def check_storage(self) -> None:
+        """Raise if a row cannot be written and committed."""
+        timeout = min(self._database.timeout, _CHECK_TIMEOUT)
+        with self._shared.lend(timeout) as session, session.write():
+            session.connection.execute(_CHECK)
+
+    def examine(self, *, is_deep: bool) -> Facts:  # noqa: ARG002
+        """Examine the server and the schema."""
+        from dibs.brokers.postgres import diagnostics  # noqa: PLC0415 -- only `dibs doctor` needs it
+
+        return diagnostics.examine(self._database)
+
+    def identify(self) -> str:
+        """Return the schema's random id, or "" if it is missing."""
+        with closing(self._database.connect(installs=False)) as connection:
+            if "dibs_meta" in installer.missing(connection, self._database.schema):
+                return ""
+            return f"postgresql schema {installer.read_meta(connection)[1]}"
+
+    @contextmanager
+    def lock_moves(self) -> Iterator[None]:
+        """Hold an advisory lock on a connection of its own."""
+        with closing(self._database.connect()) as connection, connection.transaction():
+            if not connection.execute(_LOCK_MOVES).fetchone()[0]:
+                raise BrokerBusy(
+                    f"Another process is moving jobs from {self.location}. Wait until it has finished, or stop it."
+                )
+            yield
+
+    @cached_property
+    def _callers(self) -> CallerTransactions:
+        from dibs.brokers.postgres.caller_transaction import CallerTransactions  # noqa: PLC0415
+
+        return CallerTransactions(self._database, self.session)
+
+    @cached_property
+    def _results(self) -> Results:
+        from dibs.brokers.postgres.results import Results  # noqa: PLC0415
+
+        return Results(self._database, self.session)

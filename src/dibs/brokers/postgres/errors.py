@@ -1,0 +1,98 @@
+"""Translates the errors of the server and of libpq into dibs' errors. `location` never contains a password."""
+
+from __future__ import annotations
+
+from dibs.errors import AccessRefused, BadURL, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
+from dibs.text.commands import command, url_setting
+
+#: SQLSTATEs, or their classes.
+_READ_ONLY = "25006"
+_ENDED = ("08", "57P", "25P03", "25P04")
+_BUSY = ("40", "55P03", "57014")
+_BAD_VALUE = ("22", "23", "P0")
+_MISSING = ("3F000", "42P01", "42883")
+_DENIED = "42501"
+
+
+class ConnectionLost(BrokerUnavailable):
+    """The connection has ended, and is closed. A new one may work."""
+
+    def __init__(self, text: str, *, is_uncertain: bool = False) -> None:
+        super().__init__(text)
+        #: A commit was sent and not answered.
+        self.is_uncertain = is_uncertain
+
+
+class Refused(StoreUnusable):
+    """The server refused a value, or a function raised an error. The transaction is aborted."""
+
+    def __init__(self, text: str, *, sqlstate: str) -> None:
+        super().__init__(text)
+        self.sqlstate = sqlstate
+
+
+def lost(location: str, cause: str, *, is_uncertain: bool = False) -> ConnectionLost:
+    """Return the error for a connection that has ended."""
+    return ConnectionLost(f"The connection to {location} was lost: {_one_line(cause)}.", is_uncertain=is_uncertain)
+
+
+def read_only(location: str) -> ConnectionLost:
+    """Return the error for a server that takes no writes. After a failover, a new connection finds the primary."""
+    return ConnectionLost(
+        f"{location} is read-only: it is a standby, or default_transaction_read_only is on. Nothing was stored. "
+        f"Name the primary server in {url_setting()}."
+    )
+
+
+def translate(sqlstate: str, message: str, location: str, *, is_committing: bool) -> BrokerError:
+    """Return the error for a statement that failed."""
+    error: BrokerError
+    if sqlstate == _READ_ONLY:
+        error = read_only(location)
+    elif not sqlstate or sqlstate.startswith(_ENDED):
+        error = lost(location, message, is_uncertain=is_committing)
+    elif sqlstate.startswith(_BUSY):
+        error = BrokerBusy(f"{location} is busy ({message}): nothing was stored. Try again later.")
+    elif sqlstate.startswith(_BAD_VALUE):
+        error = Refused(f"{location} refused a statement: {message} (SQLSTATE {sqlstate}).", sqlstate=sqlstate)
+    elif sqlstate == _DENIED:
+        error = AccessRefused(
+            f"The role of {location} lacks a right: {message}. An administrator can create dibs' schema and grant "
+            f"the rights with the SQL from: {command('schema')}"
+        )
+    elif (sqlstate in _MISSING and "dibs_" in message) or sqlstate == _MISSING[0]:
+        error = StoreGone(
+            f"dibs' schema in {location} was dropped or changed while it was in use ({message}): nothing was stored. "
+            "Producers create it again on their next call; restart the workers."
+        )
+    else:
+        error = StoreUnusable(f"{location} could not be used: {message} (SQLSTATE {sqlstate}). See the server's log.")
+    return error
+
+
+def not_connected(text: str, location: str) -> BrokerError | BadURL:
+    """Return the error for a failed attempt to connect. libpq gives no SQLSTATE there, so the text decides."""
+    cause = _one_line(text)
+    if any(part in text for part in ("too many", "connection slots", "no more connections")):
+        return BrokerUnavailable(
+            f"{location} has reached its limit of connections ({cause}). Close some, raise the limit, or connect "
+            "producers through a pooler."
+        )
+    if ("database" in text and "does not exist" in text) or "no such database" in text:
+        return AccessRefused(
+            f"The database of {location} does not exist ({cause}). Create it with createdb, or correct its name in "
+            f"{url_setting()}."
+        )
+    if any(part in text for part in ("authentication", "password", "pg_hba.conf", "permission denied", 'role "')):
+        return AccessRefused(
+            f"{location} refused the login ({cause}). Check the user and password in {url_setting()}."
+        )
+    if "read-only" in text or "hot standby mode" in text:
+        return read_only(location)
+    if "connection is bad: invalid" in text or "invalid connection option" in text or "bad value" in text:
+        return BadURL(f"{location} has an invalid option: {cause}.")
+    return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")
+
+
+def _one_line(text: str) -> str:
+    return " ".join(text.split()).rstrip(".")

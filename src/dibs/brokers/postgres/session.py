@@ -1,0 +1,61 @@
+"""One connection to PostgreSQL, as the SQL broker sees it. See `dibs.brokers.sql.engine.Session`."""
+
+from __future__ import annotations
+
+from contextlib import AbstractContextManager, suppress
+
+from dibs.brokers.postgres import liveness, wakeups
+from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.errors import ConnectionLost
+from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.workers import Worker
+from dibs.errors import BrokerError
+from dibs.ledger.snapshot import WorkerInfo
+
+
+class PostgresSession(Session):
+    """Used by one thread at a time. It never reconnects."""
+
+    def __init__(self, database: Database, connection: PostgresConnection) -> None:
+        self._database = database
+        self._connection = connection
+        self._jobs = PostgresJobTable(database.clock)
+
+    @property
+    def connection(self) -> PostgresConnection:
+        """See `Session.connection`."""
+        return self._connection
+
+    @property
+    def jobs(self) -> PostgresJobTable:
+        """See `Session.jobs`."""
+        return self._jobs
+
+    def read(self) -> AbstractContextManager[None]:
+        """See `Session.read`."""
+        return self._connection.reading()
+
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:  # noqa: ARG002
+        """Run a READ COMMITTED transaction. It takes one round trip if no result is read before its end."""
+        return self._connection.transaction()
+
+    def notify(self, changes: Changes) -> None:
+        """See `Session.notify`. Polling finds what a lost notification was about."""
+        if self._database.may_notify:
+            with suppress(BrokerError), self.read():
+                wakeups.notify(self._connection, changes)
+
+    def is_alive(self, worker: Worker) -> bool:
+        """See `Session.is_alive`."""
+        return liveness.is_alive(self._connection, worker)
+
+    def read_status(self, worker: Worker) -> WorkerInfo | None:
+        """See `Session.read_status`."""
+        return liveness.read_status(self._connection, worker)
+
+    def is_uncertain(self, error: BrokerError) -> bool:
+        """See `Session.is_uncertain`."""
+        return isinstance(error, ConnectionLost) and error.is_uncertain
