@@ -59,7 +59,7 @@ def test_a_database_file_is_read(url: str, path: str) -> None:
         ("dibs.db", "begin with a scheme"),
         ("amqp:/host", "begin with a scheme"),
         ("ampq://host", "'ampq'"),
-        ("postgres://host", "'postgres'"),
+        ("mysql://host", "'mysql'"),
         ("sqlite://dibs.db", "four slashes"),
         ("sqlite:///", "no database file"),
         ("sqlite:///:memory:", "memory://"),

@@ -366,6 +366,13 @@ class Consumer(Protocol):
         """Take part in running the schedules. Close the result before this consumer."""
         ...
 
+    def run_in_background(self) -> None:
+        """Stop waiting for a distant server: `receive` and `settle` then only pass requests on.
+
+        A worker calls this once, and keeps receiving.
+        """
+        ...
+
     def fileno(self) -> int:
         """Return a descriptor that is readable when `receive` has work to do. The owner always waits on it."""
         ...
