@@ -24,7 +24,7 @@ _BACKLOG = {
 
 # Served by dibs_ready, in its order. A priority has two lanes.
 _NEXT_PRIORITY = """
-SELECT max(lane) / 2 FROM dibs_states WHERE state = 0 AND queue = ? AND lane < 2 * least(?, 10)
+SELECT max(lane) / 2 FROM dibs_states WHERE state = 0 AND queue = ? AND lane < 2 * least(CAST(? AS bigint), 10)
 """
 _READY = """
 SELECT id, enqueued, due FROM dibs_jobs WHERE state = 0 AND queue = ?1 AND lane BETWEEN 2 * ?2 AND 2 * ?2 + 1

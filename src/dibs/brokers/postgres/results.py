@@ -1,0 +1,193 @@
+"""Resolves the futures of callers that wait for jobs to end.
+
+A thread with one connection checks all awaited jobs together. A notification is only a hint: most transactions send
+none, and none arrives through a pooler. So the thread checks again and again, at growing intervals. It keeps waiting
+while the server is away, and disconnects when no caller has waited for a while.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Collection
+from concurrent.futures import Future
+from contextlib import AbstractContextManager
+
+from dibs.brokers.postgres import wakeups
+from dibs.brokers.postgres.binding import quote
+from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
+from dibs.brokers.tables import queries
+from dibs.brokers.tables.connection import Connection
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
+from dibs.ledger.job_info import Ending
+from dibs.system.polling import Waker, poll_for
+
+#: Seconds between two checks. The interval starts at the first value after any news, and doubles up to the second.
+_SHORTEST, _LONGEST = 0.002, 0.2
+#: Seconds between two attempts to connect.
+_RECONNECT = 0.5
+#: Seconds without a waiting caller after which the connection is closed.
+_IDLE = 30.0
+
+_log = logging.getLogger("dibs.producer")
+
+
+class Results:
+    """Thread-safe. It works after `close`, and in a forked child.
+
+    Args:
+        database: opens the listening connection.
+        session: `Engine.session`, for the first check of a job.
+    """
+
+    def __init__(self, database: Database, session: Callable[[], AbstractContextManager[Session]]) -> None:
+        self._database = database
+        self._session = session
+        #: By process id and prefix.
+        self._listeners: dict[tuple[int, str], _Listener] = {}
+
+    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
+        """See `Engine.watch`."""
+        with self._session() as session, session.read():
+            ended = _outcomes(session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None)
+        if job_id not in ended:
+            return self._listeners.setdefault((os.getpid(), prefix), _Listener(self._database, prefix)).add(job_id)
+        future: Future[Ending | None] = Future()
+        future.set_result(ended[job_id])
+        return future
+
+    def close(self) -> None:
+        """Stop waiting. Pending futures get an error."""
+        listeners, self._listeners = self._listeners, {}
+        for (pid, _), listener in list(listeners.items()):
+            if pid == os.getpid():
+                listener.close()
+
+
+class _Listener:
+    """Starts its thread on demand. Only that thread uses the connection."""
+
+    def __init__(self, database: Database, prefix: str) -> None:
+        self._database = database
+        self._prefix = prefix
+        self._watchers = Watchers()
+        self._lock = threading.Lock()
+        self._running: tuple[threading.Thread, Waker] | None = None
+        self._is_closed = False
+        self._connection: PostgresConnection | None = None
+        self._has_warned = False
+
+    def add(self, job_id: str) -> Future[Ending | None]:
+        """Return a future of the end of a job that exists."""
+        with self._lock:
+            if self._is_closed:
+                raise BrokerUnavailable(f"The broker of {self._database.location} is closed.")
+            _, waker = self._running = self._running or self._start()
+            future = self._watchers.add(job_id)
+            waker.wake()
+        return future
+
+    def close(self) -> None:
+        """Fail the futures, and wait for the thread."""
+        with self._lock:
+            self._is_closed = True
+            if running := self._running:
+                running[1].wake()
+        location = self._database.location
+        self._watchers.fail(BrokerUnavailable(f"The broker of {location} was closed while waiting for a job."))
+        if running and running[0] is not threading.current_thread():
+            running[0].join()
+
+    def _start(self) -> tuple[threading.Thread, Waker]:
+        waker = Waker()
+        thread = threading.Thread(target=self._run, args=(waker,), name="dibs-waiting", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # no thread is available
+            waker.close()
+            raise
+        return thread, waker
+
+    def _run(self, waker: Waker) -> None:
+        interval, used = _SHORTEST, time.monotonic()
+        while not self._stops(waker, is_idle=time.monotonic() - used >= _IDLE):
+            try:
+                if self._watchers:
+                    self._check()
+                    used = time.monotonic()
+                has_news = self._wait(waker, interval if self._watchers else _IDLE)
+            except BrokerError as error:
+                self._give_up_connection(error)
+                has_news = self._wait(waker, _RECONNECT)
+            interval = _SHORTEST if has_news else min(2 * interval, _LONGEST)
+
+    def _stops(self, waker: Waker, *, is_idle: bool) -> bool:
+        """Tell whether the thread must end, and if so, close what it owns."""
+        with self._lock:
+            if not (self._is_closed or (is_idle and not self._watchers)):
+                return False
+            self._running = None
+            waker.close()
+            self._disconnect()
+            return True
+
+    def _check(self) -> None:
+        connection = self._connection = self._connection or self._connect()
+        begun = time.monotonic()
+        with connection.reading():
+            ended = _outcomes(connection, self._watchers.ids(), prefix=self._prefix, missing=FORGOTTEN)
+        took = time.monotonic() - begun
+        self._has_warned = False
+        self._watchers.resolve(ended)
+        if not ended:  # the ends of other jobs cause constant news, which must not keep the server busy
+            time.sleep(min(took, _LONGEST))
+
+    def _connect(self) -> PostgresConnection:
+        connection = self._database.connect()
+        if not connection.is_pooled:  # a pooler's other clients would get the notifications
+            connection.execute_verbatim(f"LISTEN {quote(wakeups.ENDS)}")  # sent with the first check
+        return connection
+
+    def _wait(self, waker: Waker, seconds: float) -> bool:
+        """Wait for a notification or a new caller, and tell whether one came."""
+        if self._connection is not None and self._connection.notifications():
+            return True
+        sources = (waker,) if self._connection is None else (waker, self._connection)
+        has_news = bool(poll_for(*sources).poll(seconds * 1000))
+        waker.clear()
+        if self._connection is not None:
+            self._connection.notifications()
+        return has_news
+
+    def _give_up_connection(self, error: BrokerError) -> None:
+        """Fail the futures, unless a new connection may work."""
+        self._disconnect()
+        if not isinstance(error, BrokerUnavailable | BrokerBusy):
+            self._watchers.fail(error)
+        elif self._watchers and not self._has_warned:
+            self._has_warned = True
+            _log.warning("cannot check for results; reconnecting: %s", error)
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+def _outcomes(
+    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None
+) -> dict[str, Ending | None]:
+    """Do as `queries.outcomes`. A worker may merge a call after its caller has begun to wait, so follow merges."""
+    found = queries.outcomes(connection, ids, prefix=prefix, missing=missing)
+    if not (gone := [job_id for job_id, ending in found.items() if ending is missing]):
+        return found
+    merged = {call: job_id for call, job_id in merges.resolve(connection, gone).items() if call != job_id}
+    ended = queries.outcomes(connection, set(merged.values()), prefix=prefix, missing=missing) if merged else {}
+    unmerged = {job_id: ending for job_id, ending in found.items() if job_id not in merged}
+    return unmerged | {call: ended[job_id] for call, job_id in merged.items() if job_id in ended}
