@@ -70,6 +70,7 @@ _NAMED = defaultdict(lambda: 1)
         (dead._NAMED, _NAMED, "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._PLACE, ("a", "a"), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (dead._LETTER, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (dead._SMALL_LETTERS, ("[]",), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._REPLAY, (1, 1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._DROP, (1, "a"), "INTEGER PRIMARY KEY (rowid=?)"),
         (cancels._FIND, ("[]", ""), "INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),

@@ -19,11 +19,14 @@ from dibs.brokers.sql.job_table import Place
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
+from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
 
 #: The rows per read, and per write transaction.
 BATCH = 1000
+#: The letters per read. One with a large body is read alone, so that memory is bounded.
+_LETTERS_AT_ONCE = 50
 #: The largest stored integer, which is beyond every time and `seq`.
 _END = 2**63 - 1
 
@@ -50,6 +53,10 @@ _PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND 
 _LAST = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
 _LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3"  # noqa: S608
+_SMALL_LETTERS = f"""
+SELECT seq, {rows.columns(rows.JobRow)} FROM dibs_jobs
+WHERE seq IN (SELECT value FROM json_each(?)) AND +state = 3 AND {queries.BODY_SIZE} <= {BODY_BYTES}
+"""  # noqa: S608
 
 
 class DeadLetters:
@@ -68,11 +75,8 @@ class DeadLetters:
             with self._reading() as connection:
                 start = connection.execute(_PLACE, (after, self._queue)).fetchone() or start
         for places in self._places(selection, start):
-            for place in places:
-                with self._reading() as connection:
-                    row = connection.execute(_LETTER, place).fetchone()
-                if row is not None:  # else it was replayed or dropped just now
-                    yield rows.to_letter(rows.JobRow(*row), self._name)
+            for first in range(0, len(places), _LETTERS_AT_ONCE):
+                yield from self._letters(places[first : first + _LETTERS_AT_ONCE])
 
     def causes(self, selection: Selection) -> Generator[Cause]:
         """Yield the causes of the selected letters, oldest first."""
@@ -94,6 +98,18 @@ class DeadLetters:
             with self._engine.session() as session:
                 session.erase_deleted()
         return count
+
+    def _letters(self, places: list[Place]) -> Iterator[DeadLetter]:
+        """Yield the letters at these places, except those that were replayed or dropped meanwhile."""
+        with self._reading() as connection:
+            found = connection.execute(_SMALL_LETTERS, (json.dumps([seq for seq, _ in places]),)).fetchall()
+        small = {(seq, row[0]): row for seq, *row in found}
+        for place in places:
+            if (row := small.get(place)) is None:
+                with self._reading() as connection:
+                    row = connection.execute(_LETTER, place).fetchone()
+            if row is not None:
+                yield rows.to_letter(rows.JobRow(*row), self._name)
 
     def _change(self, change: Callable[[Transaction, list[Place]], int], selection: Selection) -> int:
         def write(session: Session, places: list[Place], most: int) -> tuple[int, int]:

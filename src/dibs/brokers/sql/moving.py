@@ -29,16 +29,17 @@ from dibs.text.commands import command
 
 _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
 
-SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
+#: The start of a query for the jobs to move.
+CANDIDATES = f"SELECT seq, {queries.BODY_SIZE} FROM dibs_jobs"  # noqa: S608 -- of constants
 #: The order of each state's index.
 _ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
 # Each is served by its state's index, in its order.
 NEXT = {
-    state: f"SELECT seq, {SIZE} FROM dibs_jobs WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"  # noqa: S608 -- of constants
+    state: f"{CANDIDATES} WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"
     for state, order in _ORDERS.items()
 }
 #: Parked jobs that are due count as ready.
-_NEXT_PARKED = f"SELECT seq, {SIZE} FROM dibs_jobs WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"  # noqa: S608
+_NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"
 # Served by dibs_running: no worker has the id 0.
 _MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs

@@ -51,6 +51,8 @@ _SCANNED_AT_ONCE = 64
 #: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
 BODY = """CASE WHEN length(body) > 0 THEN body
 ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END"""
+#: Its size in bytes, which is known without reading it.
+BODY_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), length(body))"
 
 #: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
 PARKED = 32_503_680_000_000
