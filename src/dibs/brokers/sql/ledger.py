@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 
 import msgspec
 
@@ -18,7 +19,6 @@ from dibs.brokers.tables.ready import ready_times
 from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
-from dibs.model.message import now_ms
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = """
@@ -48,8 +48,8 @@ class SqlLedger:
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         """Return a job with all its details. See `Ledger.job`."""
         with self._engine.snapshot() as connection:
-            found = queries.job(connection, id, prefix=self._prefix)
-            found = found or queries.job(connection, merges.resolve(connection, [id])[id], prefix=self._prefix)
+            read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now())
+            found = read(id) or read(merges.resolve(connection, [id])[id])
             if found is None or self._prefix + found.queue in self._ownership.foreign_queues(connection):
                 return None
             return _with_workers(connection, [found])[0]
@@ -58,7 +58,8 @@ class SqlLedger:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._engine.snapshot() as connection:
             jobs = self._resolve(connection, ids)
-            infos = _with_workers(connection, queries.find(connection, set(jobs.values()), prefix=self._prefix))
+            infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now())
+            infos = _with_workers(connection, infos)
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
@@ -66,7 +67,15 @@ class SqlLedger:
         """Return a page of the selected jobs, newest first. See `Ledger.jobs`."""
         with self._engine.snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection) if selection.queue is None else ()
-            page = queries.jobs(connection, selection, prefix=self._prefix, hidden=hidden, limit=limit, after=after)
+            page = queries.jobs(
+                connection,
+                selection,
+                prefix=self._prefix,
+                hidden=hidden,
+                limit=limit,
+                after=after,
+                now=self._engine.now(),
+            )
             return msgspec.structs.replace(page, jobs=_with_workers(connection, page.jobs))
 
     def queues(self) -> frozenset[str]:
@@ -87,7 +96,7 @@ class SqlLedger:
             return {
                 queue: min(times.values())
                 for queue in queues
-                if (times := ready_times(connection, self._prefix + queue, now=now_ms()))
+                if (times := ready_times(connection, self._prefix + queue, now=self._engine.now()))
             }
 
     def backlog(self) -> Backlog:
@@ -141,7 +150,9 @@ class SqlLedger:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
         with self._engine.snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection)
-            return history.runs(connection, since, now=now_ms(), limit=limit, prefix=self._prefix, hidden=hidden)
+            return history.runs(
+                connection, since, now=self._engine.now(), limit=limit, prefix=self._prefix, hidden=hidden
+            )
 
     def failures(self, *, limit: int) -> list[Failure]:
         """Return the latest failures of dead and unfinished jobs. See `Ledger.failures`."""

@@ -183,21 +183,24 @@ def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
     return {"low": prefix, "high": prefix + _LAST_CHARACTER, "hidden": json.dumps(list(hidden))}
 
 
-def job(connection: Connection, id: str, *, prefix: str = "") -> JobInfo | None:  # noqa: A002
+def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = None) -> JobInfo | None:  # noqa: A002
     """Return a job with all its details, or None if it is unknown.
 
     Args:
         connection: to a file that has the tables.
         id: the job's.
         prefix: the namespace with its dot, or "".
+        now: in ms since 1970; None is the current time.
     """
     row = connection.execute(_BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
-    return None if row is None else _with_details(connection, _to_info(_Summary(*row), now=now_ms(), prefix=prefix))
+    if row is None:
+        return None
+    return _with_details(connection, _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix))
 
 
-def find(connection: Connection, ids: Collection[str], *, prefix: str = "") -> list[JobInfo]:
-    """Return the known jobs among these. See `Ledger.find`."""
-    now = now_ms()
+def find(connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None) -> list[JobInfo]:
+    """Return the known jobs among these. See `Ledger.find`, and `job` for the options."""
+    now = now_ms() if now is None else now
     rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
     found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
     return [_with_details(connection, info) if info.status in ENDED else info for info in found]
@@ -403,11 +406,12 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
 
 def _with_details(connection: Connection, info: JobInfo) -> JobInfo:
     """Add the fields that a list leaves out."""
-    details = connection.execute(_DETAILS, (info.id,)).fetchone()
+    own, earlier = connection.execute(_DETAILS, (info.id,)), connection.execute(_RUNS, (info.id,))  # one round trip
+    details, run_rows = own.fetchone(), earlier.fetchall()
     if details is None:  # RabbitMQ's index is read without a transaction
         return info
     note, result, body, headers, log = details
-    runs = [_to_run(row, is_private=info.is_private) for row in connection.execute(_RUNS, (info.id,))]
+    runs = [_to_run(row, is_private=info.is_private) for row in run_rows]
     if info.status in ENDED and info.started is not None:
         runs.append(
             RunInfo(
