@@ -26,7 +26,7 @@ _OTHERS = {
     "Enqueue of 100 KiB (jobs/s)": ("payload.enqueue-102400",),
     "Worker startup (ms)": ("startup.first",),
 }
-_CONDITIONS = ("Machine", "fsync of 4 KiB", "RabbitMQ", "dibs at", "Readings")
+_CONDITIONS = ("Machine", "fsync of 4 KiB", "PostgreSQL", "RabbitMQ", "dibs at", "Readings")
 
 
 def write(results: Results, folder: Path) -> None:

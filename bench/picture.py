@@ -30,7 +30,7 @@ def svg(results: Results) -> str:
     body: list[str] = []
     y = 24
     for key in _PANELS:
-        for store in (Store.SQLITE, Store.RABBITMQ):
+        for store in (Store.SQLITE, Store.POSTGRESQL, Store.RABBITMQ):
             bars = _bars(results, key, store)
             if bars:
                 body += _panel(_heading(key, results.metrics[key], store), bars, results.metrics[key], y)

@@ -17,14 +17,15 @@ import json
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from typing import Any
+from typing import Any, TypeVar
 
 from bench.job import WARM_UP
 
 #: A job's arguments: its number, how long it takes, and its padding.
 Call = tuple[int, float, str]
+_T = TypeVar("_T")
 
 _THREADS = 16
 _BULK = 10_000
@@ -65,11 +66,9 @@ def _produce(app: Any, mode: str, calls: Sequence[Call], limit: float) -> dict[s
     began = time.monotonic()
     if mode == "bulk":
         count = 0
-        for start in range(0, len(calls), _BULK):
-            app.enqueue_many(calls[start : start + _BULK])
-            count += len(calls[start : start + _BULK])
-            if time.monotonic() - began > limit:
-                break
+        for batch in _in_time(_batches(calls), limit):
+            app.enqueue_many(batch)
+            count += len(batch)
         return {"count": count, "seconds": time.monotonic() - began, "sent": []}
     sent: list[int] = []
     count = 0
@@ -121,13 +120,23 @@ def _produce_async(app: Any, mode: str, calls: Sequence[Call], limit: float) -> 
             count += 1
         return count
 
+    async def work_in_bulk() -> int:
+        count = 0
+        for batch in _in_time(_batches(calls), limit):
+            await app.aenqueue_many(batch)
+            count += len(batch)
+        return count
+
     async def main() -> dict[str, Any]:
         await app.astart()
         await app.aenqueue(WARM_UP, 0.0, "")
         sent: list[int] = []
         workers = _THREADS if mode == "threads" else 1
         began = time.monotonic()
-        counts = await asyncio.gather(*(work(calls[worker::workers], sent) for worker in range(workers)))
+        if mode == "bulk":
+            counts = [await work_in_bulk()]
+        else:
+            counts = await asyncio.gather(*(work(calls[worker::workers], sent) for worker in range(workers)))
         seconds = time.monotonic() - began
         await app.astop()
         return {"count": sum(counts), "seconds": seconds, "sent": sent}
@@ -139,7 +148,11 @@ def _warm_up(enqueue: Callable[[int, float, str], object], number: int) -> None:
     enqueue(WARM_UP + number, 0.0, "")
 
 
-def _in_time(calls: Sequence[Call], limit: float) -> Iterator[Call]:
+def _batches(calls: Sequence[Call]) -> Iterator[Sequence[Call]]:
+    return (calls[start : start + _BULK] for start in range(0, len(calls), _BULK))
+
+
+def _in_time(calls: Iterable[_T], limit: float) -> Iterator[_T]:
     deadline = time.monotonic() + limit
     for call in calls:
         yield call

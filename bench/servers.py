@@ -1,4 +1,4 @@
-"""Private servers, RabbitMQ and Redis: started when the first system asks for one, on free ports."""
+"""Private servers, PostgreSQL, RabbitMQ and Redis: started when the first system asks for one, on free ports."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Protocol
 
 from bench.system import Store
+from tests.support.postgres_node import PostgresNode
 from tests.support.rabbit_node import Node
 
 _ADD_VHOST = """
@@ -52,6 +53,7 @@ class Servers:
         if store not in self._running:
             makers: dict[Store, Callable[[Path], Server]] = {
                 Store.SQLITE: Files,
+                Store.POSTGRESQL: lambda _folder: PostgreSQL(),
                 Store.RABBITMQ: RabbitMQ,
                 Store.REDIS: Redis,
             }
@@ -83,6 +85,37 @@ class Files:
 
     def close(self) -> None:
         """Do nothing: whoever made the folder removes it."""
+
+
+class PostgreSQL:
+    """One server with the default durability and memory, and a database for each measurement."""
+
+    def __init__(self) -> None:
+        self._stack = contextlib.ExitStack()
+        self._node = self._stack.enter_context(
+            PostgresNode(fsync="on", full_page_writes="on", shared_buffers="128MB")
+        )
+        self._databases = 0
+
+    def fresh(self, directory: Path) -> str:  # noqa: ARG002
+        """Create a database, and write what earlier measurements left in memory to disk."""
+        self._databases += 1
+        name = f"bench{self._databases}"
+        self._node.sql(f"CREATE DATABASE {name}")
+        self._node.sql("CHECKPOINT")
+        return self._node.url(name, user="postgres")
+
+    def release(self, place: str) -> None:
+        """Drop the database."""
+        self._node.sql(f"DROP DATABASE {place.rpartition('/')[2]} WITH (FORCE)")
+
+    def version(self) -> str:
+        """Ask the server."""
+        return f"PostgreSQL {self._node.sql('SHOW server_version')[0][0].split()[0]}, with its default durability"
+
+    def close(self) -> None:
+        """End the server and remove its data."""
+        self._stack.close()
 
 
 class RabbitMQ:

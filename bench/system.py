@@ -26,6 +26,7 @@ class Store(Enum):
     """Where a system keeps its jobs."""
 
     SQLITE = "SQLite"
+    POSTGRESQL = "PostgreSQL"
     RABBITMQ = "RabbitMQ"
     REDIS = "Redis"
 
@@ -55,6 +56,7 @@ class System:
     #: The module of `bench/apps/` with its task, and how to hand over to it.
     app: str
     #: What pip installs into its virtual environment; empty: the interpreter that runs the bench has it.
+    #: A name that begins with `npm:` is a package for Node.
     requirements: tuple[str, ...]
     #: The distributions whose versions are shown.
     packages: tuple[str, ...]

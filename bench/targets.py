@@ -18,7 +18,7 @@ from bench.systems import SYSTEMS
 Compare = Callable[[Results, str, str], float | None]
 
 NOT_MEASURED = "not measured"
-_DIBS = {Store.SQLITE: "dibs", Store.RABBITMQ: "dibs-rabbitmq"}
+_DIBS = {Store.SQLITE: "dibs", Store.POSTGRESQL: "dibs-postgresql", Store.RABBITMQ: "dibs-rabbitmq"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +144,13 @@ _GOALS: dict[Store, list[tuple[str, float, str, str, Compare]]] = {
         ("`import dibs`", 40, f"ms{_AT_MOST}", "startup.import", _median),
         ("`dibs --help`", 150, f"ms{_AT_MOST}", "startup.help", _median),
         ("worker to first job", 300, f"ms{_AT_MOST}", "startup.first", _median),
+    ],
+    Store.POSTGRESQL: [
+        ("enqueue, one by one", 1, "× PgQueuer", "enqueue.one", _against("pgqueuer")),
+        ("drain, `-p 1 -c 8`", 1, "× graphile-worker", "drain.slots", _against("graphile-worker")),
+        ("drain, `-p 1 -c 8`", 2, "× PgQueuer", "drain.slots", _against("pgqueuer")),
+        ("latency, p50", 1, f"× PgQueuer{_AT_MOST}", "latency.p50", _against("pgqueuer")),
+        ("redelivery, worst", 0.5, f"s{_AT_MOST}", "redelivery.worst", _worst),
     ],
     Store.RABBITMQ: [
         ("enqueue, one by one", 0.85, "× plain pika", "driver.one", _median),

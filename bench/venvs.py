@@ -11,9 +11,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 _INSTALL_WITHIN = 600.0
+_NPM = "npm:"
 _VERSIONS = """
-import importlib.metadata, json, sys
-print(json.dumps({name: importlib.metadata.version(name) for name in sys.argv[1:]}))
+import importlib.metadata, json, pathlib, sys
+def version(name):
+    manifest = pathlib.Path(sys.prefix, "lib", "node_modules", name, "package.json")
+    return json.loads(manifest.read_text())["version"] if manifest.exists() else importlib.metadata.version(name)
+print(json.dumps({name: version(name) for name in sys.argv[1:]}))
 """
 
 
@@ -36,7 +40,10 @@ def interpreter(requirements: Sequence[str], folder: Path) -> Path:
     if stamp.exists():
         return python
     _run([sys.executable, "-m", "venv", "--clear", str(place)])
-    _run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *requirements])
+    for_pip = [name for name in requirements if not name.startswith(_NPM)]
+    _run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *for_pip])
+    if for_npm := [name.removeprefix(_NPM) for name in requirements if name.startswith(_NPM)]:
+        _run([str(python.parent / "npm"), "install", "--global", "--prefix", str(place), *for_npm])
     stamp.touch()
     return python
 

@@ -260,7 +260,7 @@ def test_a_part_that_a_system_lacks_is_not_asked_of_it() -> None:
 
 def test_who_is_not_asked_for_a_bulk_hand_over_has_none() -> None:
     for system in SYSTEMS.values():
-        has_one = "def enqueue_many" in (ROOT / f"{system.app.replace('.', '/')}.py").read_text()
+        has_one = "enqueue_many(calls" in (ROOT / f"{system.app.replace('.', '/')}.py").read_text()
 
         # Of potatoq's two brokers one hands over one by one, whatever it is called.
         assert has_one != ("enqueue.bulk" in system.lacks) or system.name == "potatoq-rabbitmq"

@@ -15,9 +15,10 @@ app = Dibs(f"{_URL}{_OPTIONS}" if "://" in _URL else f"sqlite:///{_URL}")
 
 
 @app.task(keep=float(os.environ.get("BENCH_KEEP", DEFAULT_KEEP)))
-def run(number: int, seconds: float, padding: str) -> None:
-    """Do a job."""
+def run(number: int, seconds: float, padding: str) -> int:
+    """Do a job. Each has a result of its own, which is kept."""
     job.run(number, seconds, padding)
+    return number
 
 
 def enqueue(number: int, seconds: float, padding: str) -> None:

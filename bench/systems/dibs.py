@@ -1,4 +1,4 @@
-"""dibs, on both brokers. It is the checkout's own, in the interpreter that runs the bench."""
+"""dibs, on each broker. It is the checkout's own, in the interpreter that runs the bench."""
 
 from __future__ import annotations
 
@@ -43,6 +43,20 @@ SYSTEMS = (
         durability="the only way: `synchronous=FULL` to hand over, NORMAL for the worker; settled after the run",
         configuration=_CONFIGURATION,
         help_command=("dibs", "--help"),
+    ),
+    System(
+        name="dibs-postgresql",
+        kind=Kind.DIBS,
+        store=Store.POSTGRESQL,
+        app=_APP,
+        requirements=(),
+        packages=("dibs", "msgspec", "psycopg"),
+        statement="from dibs import Dibs",
+        worker=_worker,
+        durability="the only way: an enqueue waits for the disk, a worker's commits do not; settled after the run",
+        configuration=_CONFIGURATION,
+        help_command=("dibs", "--help"),
+        lacks={"driver": "no bare driver is measured on PostgreSQL"},
     ),
     _RABBITMQ,
     dataclasses.replace(

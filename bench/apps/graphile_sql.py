@@ -1,0 +1,29 @@
+"""Adds jobs for graphile-worker through its SQL function. The worker's files are in `graphile/`."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Sequence
+
+import psycopg
+
+_ADD = """
+SELECT count(*) FROM graphile_worker.add_jobs(ARRAY(
+    SELECT ('run', call, NULL, NULL, NULL, NULL, NULL, NULL)::graphile_worker.job_spec
+    FROM json_array_elements(%s::json) AS call))
+"""
+
+subprocess.run(["graphile-worker", "-c", os.environ["BENCH_URL"], "--schema-only"], check=True, capture_output=True)
+_connection = psycopg.connect(os.environ["BENCH_URL"], autocommit=True)
+
+
+def enqueue(number: int, seconds: float, padding: str) -> None:
+    """Enqueue one job."""
+    enqueue_many([(number, seconds, padding)])
+
+
+def enqueue_many(calls: Sequence[tuple[int, float, str]]) -> None:
+    """Enqueue many jobs at once."""
+    _connection.execute(_ADD, (json.dumps([{"number": number} for number, _, _ in calls]),))

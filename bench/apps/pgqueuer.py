@@ -1,0 +1,58 @@
+"""PgQueuer on one asyncpg connection. Run as a program, it is the worker."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from collections.abc import Sequence
+
+import asyncpg
+import uvloop
+from pgqueuer import AsyncpgDriver, Job, Queries, QueueManager
+
+from bench import job
+
+_connection: asyncpg.Connection
+_queries: Queries
+
+
+async def astart() -> None:
+    """Connect, and create the tables unless they exist."""
+    global _connection, _queries  # noqa: PLW0603
+    _connection = await asyncpg.connect(os.environ["BENCH_URL"])
+    _queries = Queries(AsyncpgDriver(_connection))
+    async with _connection.transaction():
+        await _connection.execute("SELECT pg_advisory_xact_lock(1)")  # a worker and a producer start together
+        if not await _connection.fetchval("SELECT to_regclass('pgqueuer')"):
+            await _queries.install()
+
+
+async def astop() -> None:
+    """Close the connection."""
+    await _connection.close()
+
+
+async def aenqueue(number: int, seconds: float, padding: str) -> None:
+    """Enqueue one job."""
+    await _queries.enqueue("run", json.dumps([number, seconds, padding]).encode())
+
+
+async def aenqueue_many(calls: Sequence[tuple[int, float, str]]) -> None:
+    """Enqueue many jobs at once."""
+    await _queries.enqueue(["run"] * len(calls), [json.dumps(call).encode() for call in calls], [0] * len(calls))
+
+
+async def _work() -> None:
+    await astart()
+    manager = QueueManager(_queries)
+
+    @manager.entrypoint("run")
+    async def run(each: Job) -> None:
+        await job.arun(*json.loads(each.payload))
+
+    await manager.run(batch_size=100)
+
+
+if __name__ == "__main__":
+    asyncio.Runner(loop_factory=uvloop.new_event_loop).run(_work())

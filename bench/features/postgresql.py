@@ -1,0 +1,156 @@
+"""PostgreSQL under strain: `python -m bench.features.postgresql snapshot | million | steady`.
+
+Each scenario has a database of its own and one worker of eight slots. Each job keeps a result of its own.
+"""
+
+import argparse
+import os
+import sys
+import tempfile
+import time
+import timeit
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+import psycopg
+
+from bench.processes import Tree
+from bench.servers import PostgreSQL
+from dibs import Dibs, Job, Limit, Task
+
+_BATCH, _PATIENCE = 5000, 900
+#: The jobs of one reading: in a backlog, and one after the other.
+_BACKLOG, _SINGLES = 10_000, 300
+_SIZE = "SELECT sum(pg_total_relation_size(relid))::bigint FROM pg_stat_user_tables"
+
+app = Dibs()
+
+
+def work(number: int, key: int) -> tuple[int, float]:  # noqa: ARG001
+    return number, time.monotonic()
+
+
+Work = Task[[int, int], tuple[int, float]]
+plain = app.task(name="plain")(work)
+limited = app.task(name="limited", limit=Limit("pair", running=2).by("key"))(work)
+brief = app.task(name="brief", keep=120)(work)
+
+
+def snapshot(database: Callable[[], str], scale: float) -> None:
+    """Print the processor time per job before and after 100,000 jobs, while another session holds a snapshot."""
+    print("Processor time of the whole machine per job, in µs. Target: a ratio of at most 1.5.")
+    for name, task, delay in (("plain", plain, 0.0), ("delayed", plain, 0.02), ("limited", limited, 0.0)):
+        url = database()
+        with _worker(), psycopg.connect(url) as holder:
+            _run(task, delay, _BATCH)
+            holder.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+            holder.execute("SELECT pg_current_xact_id()")
+            before = _costs(task, delay, scale)
+            _run(task, delay, int(100_000 * scale))
+            after = _costs(task, delay, scale)
+        for how, first, last in zip(("in a backlog", "one by one"), before, after, strict=True):
+            print(f"{name:8} {how:13} {first:8.0f} {last:8.0f}   ratio {last / first:.2f}", flush=True)
+
+
+def million(database: Callable[[], str], scale: float) -> None:
+    """Print the drain rate and the time of the first pages, with and without a million waiting and finished jobs."""
+    many, sample = int(1_000_000 * scale), int(50_000 * scale)
+    database()
+    alone = sample / _drain_seconds(_fill(plain, 0, sample))
+    database()
+    with _worker():
+        _run(plain, 0, many)
+    ends = _fill(plain, 0, sample)
+    _fill(plain, 0, many)
+    lists: dict[str, Callable[[], object]] = {"queues": app.control.queues, "jobs": app.jobs}
+    for status in ("ready", "delayed", "running", "done", "dead", "cancelled"):
+        lists[f"{status} jobs"] = partial(app.jobs, status=status)
+    for name, read in lists.items():
+        print(f"{name:15} {1000 * timeit.timeit(read, number=1):6.0f} ms (target: 1,000)", flush=True)
+    crowded = sample / _drain_seconds(ends)
+    print(f"{alone:,.0f} jobs/s alone, {crowded:,.0f} among millions: {crowded / alone:.2f} (target: 0.8)")
+
+
+def steady(database: Callable[[], str], scale: float) -> None:
+    """Enqueue 500 jobs a second for 30 minutes, each kept for two. Print the rate and the tables' size."""
+    url = database()
+    with _worker(), psycopg.connect(url, autocommit=True) as connection:
+        for minute in range(1, round(30 * scale) + 1):
+            began = time.monotonic()
+            for tick in range(1, 601):
+                jobs = app.enqueue_many(brief.prepare(number, 0) for number in range(50))
+                time.sleep(max(0.0, began + tick / 10 - time.monotonic()))
+            stopped = time.monotonic()
+            ended = jobs[-1].result(_PATIENCE)[1]
+            ((size,),) = connection.execute(_SIZE).fetchall()
+            rate = 30_000 / (max(ended, stopped) - began)
+            print(f"minute {minute:2}: {rate:4.0f} jobs/s, tables and indexes {size / 1e6:6.1f} MB", flush=True)
+
+
+def main() -> None:
+    """Run one scenario on a private server."""
+    scenarios = {each.__name__: each for each in (snapshot, million, steady)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("scenario", choices=scenarios)
+    parser.add_argument("--quick", action="store_true", help="a tenth of the jobs and of the time")
+    options = parser.parse_args()
+    with closing(PostgreSQL()) as server, closing(app):
+
+        def database() -> str:
+            app.use(server.fresh(Path()))
+            return app.url
+
+        scenarios[options.scenario](database, 0.1 if options.quick else 1.0)
+
+
+@contextmanager
+def _worker() -> Iterator[None]:
+    command = [sys.executable, "-m", "dibs", "worker", "bench.features.postgresql:app", "-p", "1", "-c", "8"]
+    with tempfile.TemporaryDirectory() as folder:
+        environment = os.environ | {"DIBS_URL": app.url}
+        tree = Tree([command], environment=environment, directory=Path.cwd(), log=Path(folder, "worker.log"))
+        try:
+            yield
+        finally:
+            tree.kill()
+
+
+def _fill(task: Work, delay: float, count: int) -> list[Job[tuple[int, float]]]:
+    """Enqueue jobs, and return the first and the last."""
+    call, ends = task.using(delay=delay or None), []
+    for first in range(0, count, _BATCH):
+        jobs = app.enqueue_many(call.prepare(n, n % 1000) for n in range(first, min(count, first + _BATCH)))
+        ends = [(ends or jobs)[0], jobs[-1]]
+    return ends
+
+
+def _run(task: Work, delay: float, count: int) -> None:
+    _fill(task, delay, count)[-1].result(_PATIENCE)
+
+
+def _drain_seconds(ends: list[Job[tuple[int, float]]]) -> float:
+    """Start a worker, and return the time between the runs of these two jobs."""
+    with _worker():
+        (_, last), (_, first) = (job.result(_PATIENCE) for job in reversed(ends))
+    return last - first
+
+
+def _costs(task: Work, delay: float, scale: float) -> tuple[float, float]:
+    backlog, singles = int(_BACKLOG * scale), int(_SINGLES * scale)
+    start = _busy_microseconds()
+    _run(task, delay, backlog)
+    middle = _busy_microseconds()
+    for _ in range(singles):
+        _run(task, delay, 1)
+    return (middle - start) / backlog, (_busy_microseconds() - middle) / singles
+
+
+def _busy_microseconds() -> float:
+    user, nice, system, _idle, _waiting, irq, softirq = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) * 1e6 / os.sysconf("SC_CLK_TCK")
+
+
+if __name__ == "__main__":
+    main()
