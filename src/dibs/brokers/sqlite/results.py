@@ -118,7 +118,8 @@ class ResultWaiter:
         if self._slot is not None:
             self._waiters.write(self._slot, 0)
         self.abandon()
-        self._store.disconnect(self._connection)
+        with NO_FORK:  # `watch` queries on its caller's thread, and closing a connection in use crashes Python
+            self._store.disconnect(self._connection)
         self._watchers.fail(
             BrokerUnavailable(f"The broker of {self._store.path} was closed while waiting for a job.")
         )
@@ -162,6 +163,8 @@ class ResultWaiter:
         """
         try:
             with NO_FORK, self._store.read():  # a child forked meanwhile would wait for SQLite's mutexes for ever
+                if self._is_closed:
+                    return 0
                 if is_checked:
                     self._store.check(self._connection)
                 ended = queries.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
