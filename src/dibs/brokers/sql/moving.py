@@ -13,10 +13,9 @@ from contextlib import ExitStack, closing
 from itertools import groupby, starmap
 from typing import Any
 
-from dibs.brokers.contract import QueueInfo
+from dibs.brokers.contract import Consumer, QueueInfo
 from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveItem, MoveState, apart, new_mark
 from dibs.brokers.sql import rows
-from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.job_table import MOVING, WAITING
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -24,7 +23,7 @@ from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Message
 from dibs.text.commands import command
 
 _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
@@ -72,7 +71,8 @@ class SqlSource:
         self._engine = engine
         self._count = count
         self._prefix = prefix
-        self._lock = ExitStack()
+        self._opened = ExitStack()
+        self._recoverer: Consumer | None = None
         #: The `seq` of each job that is returned when the present pass ends.
         self._held: set[int] = set()
         self.mark = new_mark()
@@ -85,7 +85,7 @@ class SqlSource:
 
     def begin(self) -> None:
         """Keep other movers out."""
-        self._lock.enter_context(self._engine.lock_moves())
+        self._opened.enter_context(self._engine.lock_moves())
 
     def queues(self, names: Collection[str]) -> dict[str, dict[MoveState, int | None]]:
         """Return the counts of each queue. A job that a crashed mover marked counts in its earlier state."""
@@ -160,22 +160,29 @@ class SqlSource:
 
     def close(self) -> None:
         """Let other movers in."""
-        self._lock.close()
+        self._recoverer = None
+        self._opened.close()
 
     def _take_over(self) -> None:
-        """Requeue the jobs of dead workers, because no live worker may be left to do it."""
-        with closing(SqlConsumer(self._engine.join(()), (), prefix=self._prefix)) as consumer:
-            consumer.receive(0)
+        """Requeue the jobs of dead workers, because no live worker may be left to do it.
+
+        The consumer stays open, because an engine may have to watch a worker for a while to know that it is dead.
+        """
+        if self._recoverer is None:
+            self._recoverer = self._opened.enter_context(closing(self._engine.consume((), prefix=self._prefix)))
+        self._recoverer.receive(0)
 
     def _mark_next(self, stored: str, state: MoveState) -> list[MoveItem]:
+        marked: list[rows.MovingRow] = []
         with self._engine.session() as session:
-            with session.read():
-                found = _find_next(session.connection, stored, state)
-            if not found:
-                return []
-            with transaction(session, self._prefix, size=len(found) * 256) as changing:
-                seqs = list(_fitting(_find_next(session.connection, stored, state)))
-                marked = changing.hold_for_move(seqs, self.mark)
+            while not marked:  # where writers are concurrent, workers may claim a whole batch first
+                with session.read():
+                    found = _find_next(session.connection, stored, state, self._engine.now())
+                if not found:
+                    break
+                with transaction(session, self._prefix, size=len(found) * 256) as changing:
+                    seqs = list(_fitting(_find_next(session.connection, stored, state, self._engine.now())))
+                    marked = changing.hold_for_move(seqs, self.mark)
         return [self._piece(row, is_doubtful=False) for row in marked]
 
     def _release(self) -> None:
@@ -271,11 +278,11 @@ def _in_seconds(time: int | None) -> int | None:
     return None if time is None else time // 1000
 
 
-def _find_next(connection: Connection, queue: str, state: MoveState) -> list[tuple[int, int]]:
+def _find_next(connection: Connection, queue: str, state: MoveState, now: int) -> list[tuple[int, int]]:
     found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
     if found or state != "ready":
         return found
-    return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now_ms()}).fetchall()
+    return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now}).fetchall()
 
 
 def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:
