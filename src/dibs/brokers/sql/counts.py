@@ -24,11 +24,10 @@ _DEAD = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 3 AND queue 
 def queues(session: Session, *, prefix: str) -> list[QueueInfo]:
     """Return all queues whose name begins with `prefix`, without it."""
     connection = session.connection
-    names = [(name, paused) for name, paused in connection.execute(NAMES) if name.startswith(prefix)]
     now = {"now": now_ms()}
-    ready, delayed, running, dead = (
-        dict(connection.execute(statement, now).fetchall()) for statement in (_READY, _DELAYED, _RUNNING, _DEAD)
-    )
+    # All are started before the first is read, so they take one round trip.
+    cursors = [connection.execute(statement, now) for statement in (NAMES, _READY, _DELAYED, _RUNNING, _DEAD)]
+    names, ready, delayed, running, dead = (dict(cursor.fetchall()) for cursor in cursors)
     consumers = _count_consumers(session)
     return [
         QueueInfo(
@@ -40,7 +39,8 @@ def queues(session: Session, *, prefix: str) -> list[QueueInfo]:
             consumers=consumers[name],
             is_paused=bool(paused),
         )
-        for name, paused in names
+        for name, paused in names.items()
+        if name.startswith(prefix)
     ]
 
 

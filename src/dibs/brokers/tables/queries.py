@@ -100,13 +100,18 @@ _BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: 
 # Served by the index of the ids.
 _BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
 _BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"  # noqa: S608
-_DETAILS = f"SELECT note, result, {BODY}, {HEADERS}, log FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id = ?"  # noqa: S608
+_DETAILS = f"""
+SELECT id, note, result, {BODY}, {HEADERS}, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id)
+FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
+"""  # noqa: S608
 _PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
 """
-# Served by dibs_runs_of, and by the primary keys.
-_RUNS = "SELECT attempt, started, ended, worker, outcome, error FROM dibs_runs WHERE job = ? ORDER BY rowid"
-_CANCEL_ASKED = "SELECT asked FROM dibs_cancels WHERE job = ?"
+# Served by dibs_runs_of.
+_RUNS = """
+SELECT job, attempt, started, ended, worker, outcome, error FROM dibs_runs
+WHERE job IN (SELECT value FROM json_each(?)) ORDER BY job, rowid
+"""
 #: Tells whether a job is selected. `:statuses` has one bit for each selected state.
 FITS = f"""
 (CAST(:statuses AS BIGINT) IS NULL
@@ -195,7 +200,8 @@ def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = 
     row = connection.execute(_BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
     if row is None:
         return None
-    return _with_details(connection, _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix))
+    info = _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix)
+    return _detailed(connection, [info]).get(info.id, info)
 
 
 def find(connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None) -> list[JobInfo]:
@@ -203,7 +209,8 @@ def find(connection: Connection, ids: Collection[str], *, prefix: str = "", now:
     now = now_ms() if now is None else now
     rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
     found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
-    return [_with_details(connection, info) if info.status in ENDED else info for info in found]
+    detailed = _detailed(connection, [info for info in found if info.status in ENDED])
+    return [detailed.get(info.id, info) for info in found]
 
 
 def jobs(
@@ -404,13 +411,23 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
     )
 
 
-def _with_details(connection: Connection, info: JobInfo) -> JobInfo:
-    """Add the fields that a list leaves out."""
-    own, earlier = connection.execute(_DETAILS, (info.id,)), connection.execute(_RUNS, (info.id,))  # one round trip
-    details, run_rows = own.fetchone(), earlier.fetchall()
-    if details is None:  # RabbitMQ's index is read without a transaction
-        return info
-    note, result, body, headers, log = details
+def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo]:
+    """Return these jobs by id, with the fields that a list leaves out.
+
+    A job may be missing, because RabbitMQ's index is read without a transaction.
+    """
+    if not (by_id := {info.id: info for info in infos}):
+        return {}
+    ids = (json.dumps(list(by_id)),)
+    details, earlier = connection.execute(_DETAILS, ids), connection.execute(_RUNS, ids)
+    runs: dict[str, list[list[Any]]] = {}
+    for job_id, *run in earlier:
+        runs.setdefault(job_id, []).append(run)
+    return {job_id: _with_details(by_id[job_id], own, runs.get(job_id, [])) for job_id, *own in details}
+
+
+def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) -> JobInfo:
+    note, result, body, headers, log, asked = details
     runs = [_to_run(row, is_private=info.is_private) for row in run_rows]
     if info.status in ENDED and info.started is not None:
         runs.append(
@@ -424,20 +441,19 @@ def _with_details(connection: Connection, info: JobInfo) -> JobInfo:
             )
         )
     runs.sort(key=lambda run: run.started or 0)  # RabbitMQ's index stores them in any order
-    asked = connection.execute(_CANCEL_ASKED, (info.id,)).fetchone() if info.status == "running" else None
     return msgspec.structs.replace(
         info,
         body=None if info.is_private or (note is not None and not body) else body,
         headers={} if info.task is None else user_headers(tags.read_headers(headers)),
         result=None if info.is_private else result,
         note=note,
-        cancel_asked=asked and read_time(asked[0]),
+        cancel_asked=read_time(asked) if info.status == "running" else None,
         runs=runs,
         log=_decode(_LOG, log) or [],
     )
 
 
-def _to_run(values: tuple[Any, ...], *, is_private: bool) -> RunInfo:
+def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
     attempt, started, ended, worker, outcome, error = values
     return RunInfo(
         attempt=attempt,
