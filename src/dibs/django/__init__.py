@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     #: The app of the default backend.
     app: Dibs
 
-__all__ = ["DibsBackend", "app", "get_app", "task_options"]
+__all__ = ["DibsBackend", "app", "database_url", "get_app", "task_options"]
 
 
 def get_app(alias: str = "default") -> Dibs:
@@ -30,6 +30,21 @@ def get_app(alias: str = "default") -> Dibs:
     from dibs.django.registry import app_for  # noqa: PLC0415
 
     return app_for(alias)
+
+
+def database_url(alias: str = "default") -> str:
+    """Return the URL of a broker in one of Django's databases. While tests run, that is the test database.
+
+    Pass it to `app.use` to test with jobs that are stored there. dibs disconnects before Django drops the database.
+
+    Raises:
+        BadOption: the database is neither PostgreSQL nor an SQLite file.
+    """
+    from django.db import connections  # noqa: PLC0415
+
+    from dibs.django.databases import url_of  # noqa: PLC0415
+
+    return url_of(alias, connections[alias].settings_dict)
 
 
 def __getattr__(name: str) -> object:

@@ -25,7 +25,7 @@ from dibs.django.config import (
     read_config,
     settings_module,
 )
-from dibs.django.connections import ConnectionScope
+from dibs.django.connections import ConnectionScope, close_before_drop
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
 from dibs.django.transactions import AtomicBlocks
@@ -130,6 +130,8 @@ class DjangoApp(Dibs):
         """See `Dibs.use`."""
         self.load_settings()
         super().use(url, **options)
+        if is_test_run() and scheme_of(self.url).is_database:
+            close_before_drop(self)
 
     def enqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """Enqueue calls now, in Django's transaction, or after its commit."""

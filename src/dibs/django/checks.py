@@ -108,7 +108,7 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
                 hint="Give them different QUEUES, or a different 'namespace' in OPTIONS.",
                 id="dibs.W002",
             )
-    if config.is_shared:
+    if config.is_shared and scheme_of(config.url).is_file:
         mode = databases[config.database].get("OPTIONS", {}).get("transaction_mode")
         if str(mode).upper() not in {"IMMEDIATE", "EXCLUSIVE"}:
             yield checks.Warning(

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import re
 import sys
 import traceback
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 from django.apps import apps
 from django.conf import settings
@@ -19,6 +17,7 @@ from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
 from dibs.brokers.url import relative_to
+from dibs.django.databases import url_of
 
 #: False before Django 6.
 HAS_TASKS = find_spec("django.tasks") is not None
@@ -122,15 +121,7 @@ def _own_url(given: str | None) -> str:
 
 
 def _shared_url(alias: str) -> str:
-    if is_test_run():
-        return MEMORY
-    database: Any = settings.DATABASES[alias]
-    path = Path(database.get("NAME") or "")
-    if not re.search("sqlite|spatialite", database.get("ENGINE", "")):
-        raise BadOption(f"'database' needs SQLite, which DATABASES[{alias!r}] does not use. Use 'on_commit': True.")
-    if not path.is_absolute():
-        raise BadOption(f"'database' needs an absolute NAME in DATABASES[{alias!r}], as in BASE_DIR / 'db.sqlite3'.")
-    return f"sqlite:///{quote(bytes(path))}?share=1"
+    return MEMORY if is_test_run() else url_of(alias, settings.DATABASES[alias])
 
 
 def main_queue(queues: frozenset[str]) -> str:

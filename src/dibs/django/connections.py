@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import threading
+from collections.abc import Callable
 from typing import Any
 
 from asgiref.sync import AsyncToSync, ThreadSensitiveContext, sync_to_async
@@ -12,7 +14,7 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-from dibs import CurrentJob, JobCancelled, JobTimeout
+from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout
 from dibs.django.caches import borrow_caches, return_caches
 from dibs.django.config import is_test_run
 
@@ -85,6 +87,22 @@ class ConnectionScope:
             del connections[connection.alias]
             connection.dec_thread_sharing()
         caches.close_all()
+
+
+@functools.cache
+def close_before_drop(app: Dibs) -> None:
+    """Close the app's connections before Django drops a test database, which PostgreSQL refuses while it is in use.
+
+    Django sends no signal for that.
+    """
+    for connection in connections.all():
+        creation: Any = connection.creation
+        creation.destroy_test_db = functools.partial(_close_and_call, app, creation.destroy_test_db)
+
+
+def _close_and_call(app: Dibs, call: Callable[..., object], /, *args: Any, **kwargs: Any) -> object:
+    app.close()
+    return call(*args, **kwargs)
 
 
 @receiver(connection_created)

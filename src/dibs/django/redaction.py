@@ -18,6 +18,7 @@ from dibs.django.config import entries
 
 #: Punctuation and blanks, as HTML, `repr` or `pprint` may show them.
 _PUNCTUATION = r"(?:&#?\w+;|[\W_])+?"
+_WITH_PASSWORDS = ("dibs.", "pika.", "psycopg.connection", "psycopg.conninfo", "psycopg._conn", "psycopg.generators")
 
 
 @functools.cache
@@ -34,9 +35,9 @@ def _filter_result(name: str, clean: Callable[[Any], Any]) -> None:
 
 
 def _hide_variables(frames: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Hide the variables of dibs and its driver, which may hold a password without its URL."""
+    """Hide the variables of dibs and its drivers, which may hold a password without its URL."""
     for frame in frames:
-        if frame.get("tb") and frame["tb"].tb_frame.f_globals.get("__name__", "").startswith(("dibs.", "pika.")):
+        if frame.get("tb") and frame["tb"].tb_frame.f_globals.get("__name__", "").startswith(_WITH_PASSWORDS):
             frame["vars"] = []
     return frames
 
@@ -47,6 +48,9 @@ def redact(text: str) -> str:
         if login := re.search(r":(?!//)(.+)@", url):
             pattern = _PUNCTUATION.join(re.split(r"[\W_]+", login[1]))
             text = re.sub(f":{pattern}@", ":***@", text)
+        for password in re.findall(r"[?&](?:ssl)?password=([^&]+)", url):
+            pattern = _PUNCTUATION.join(re.split(r"[\W_]+", password))
+            text = re.sub(f"password={pattern}", "password=***", text)
     return text
 
 
