@@ -81,6 +81,18 @@ findings on SQLite:
                       older than 3.51.3, so their checkpoints can corrupt it
   old-copy            a migration left a backup of the file
 
+findings on PostgreSQL:
+  no-tables           the database has no schema of dibs
+  newer-schema        a newer version of dibs has changed the schema
+  older-schema        the schema lacks parts that this version of dibs needs
+  missing-rights      the role lacks a right on the schema or its tables
+  read-only           the server is a standby, or its transactions are read-only
+  pooler              the URL leads to a connection pooler, such as PgBouncer
+  old-snapshot        a transaction, standby or replication slot has blocked
+                      vacuum for 10 minutes or 100,000 transactions
+  unsafe-setting      fsync or autovacuum is off
+  server-too-old      the server is older than 15
+
 findings on RabbitMQ:
   alarm               the server blocks publishers, or needs over three seconds
                       to confirm a message

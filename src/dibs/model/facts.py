@@ -155,6 +155,50 @@ class ServerFacts(msgspec.Struct, frozen=True, kw_only=True):
     management: ManagementFacts | None = None
 
 
+class SnapshotHolder(msgspec.Struct, frozen=True, kw_only=True):
+    """Something in PostgreSQL that keeps vacuum from removing deleted rows."""
+
+    kind: Literal["session", "standby", "slot", "prepared"]
+    #: The process id of a session or of a standby's connection, a slot's name, or a prepared transaction's.
+    name: str
+    #: The role and the application's name, where they are known.
+    owner: str = ""
+    #: The number of transactions that have begun since.
+    transactions: int
+    #: None for a slot or a standby, and for another role's session unless this role has `pg_read_all_stats`.
+    seconds: float | None = None
+
+
+class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a PostgreSQL server, and of dibs' schema in it."""
+
+    #: The major version, and the oldest that dibs supports.
+    version: int
+    oldest_version: int
+    role: str
+    schema_name: str
+    #: The schema's version (None if it is missing or unreadable), and the version that this dibs supports.
+    schema: int | None
+    known_schema: int
+    #: Whether dibs has ever been installed in this schema.
+    has_tables: bool
+    #: The tables, columns, indexes and functions that this dibs would add.
+    missing: list[str] = []
+    #: Whether the role may add them.
+    may_install: bool
+    #: The rights that the role lacks, as in "INSERT on dibs_calls", and the SQL that grants all that it needs.
+    denials: list[str] = []
+    grant: str
+    is_pooled: bool
+    is_read_only: bool
+    #: The settings among `fsync` and `autovacuum` that are off.
+    settings_off: list[str] = []
+    #: The server's clock, against this machine's, in seconds: above 0, it is ahead.
+    clock_offset: float = 0.0
+    #: The oldest first.
+    holders: list[SnapshotHolder] = []
+
+
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """All facts about a broker. Collecting them changes nothing."""
 
@@ -164,6 +208,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     server: str
     store: StoreFacts | None = None
     rabbitmq: ServerFacts | None = None
+    postgres: PostgresFacts | None = None
     #: The checks that were skipped, each with its reason.
     not_asked: list[str] = []
     #: Whether queues, jobs and workers can be queried without creating anything.

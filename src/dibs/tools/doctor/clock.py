@@ -29,6 +29,8 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
         )
     server = scene.facts.rabbitmq
     offset = server.management.clock_offset if server is not None and server.management is not None else None
+    if scene.facts.postgres is not None:
+        offset = scene.facts.postgres.clock_offset
     if offset is not None and abs(offset) * 1000 > _ALLOWED:
         yield _skew(
             f"The server's clock is {abs(offset):.0f} s {'ahead of' if offset > 0 else 'behind'} this machine's."

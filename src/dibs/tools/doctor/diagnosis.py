@@ -4,12 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from dibs.tools.doctor import backlog, clock, dead, file, ledger, limits, rights, schedules, server, topology, workers
+from dibs.tools.doctor import (
+    backlog,
+    clock,
+    dead,
+    file,
+    ledger,
+    limits,
+    postgres,
+    rights,
+    schedules,
+    server,
+    topology,
+    workers,
+)
 from dibs.tools.doctor.finding import SEVERITIES, Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 _CHECKS: tuple[Callable[[DoctorSnapshot], Iterable[Finding]], ...] = (
     file.check,
+    postgres.check,
     server.check,
     topology.check,
     rights.check,

@@ -1,0 +1,87 @@
+"""Collects the facts about a PostgreSQL server for `dibs doctor`. It creates nothing, and needs no special right."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+from dibs.brokers.postgres import installer, rights
+from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.database import OLDEST_SERVER, Database
+from dibs.model.facts import Facts, PostgresFacts, SnapshotHolder
+
+# Additions to an existing table need its owner.
+_ROLE = """
+SELECT current_user::text, current_setting('transaction_read_only') = 'on',
+       ARRAY(SELECT name FROM unnest(ARRAY['fsync', 'autovacuum']) AS name WHERE current_setting(name) = 'off'),
+       coalesce(
+           (SELECT has_schema_privilege(n.oid, 'CREATE') AND NOT EXISTS (
+                SELECT FROM pg_class
+                WHERE relnamespace = n.oid AND relname = 'dibs_meta' AND NOT pg_has_role(relowner, 'USAGE'))
+            FROM pg_namespace n WHERE nspname = ?),
+           has_database_privilege(current_database(), 'CREATE'))
+"""
+# A session of another database does not hold back this one's vacuum directly. A standby and a slot do. Vacuum ignores
+# the snapshots of other vacuums.
+_HOLDERS = """
+SELECT kind, name, owner, transactions, date_part('epoch', statement_timestamp() - since)
+FROM (
+    SELECT CASE WHEN datid IS NULL THEN 'standby' ELSE 'session' END AS kind, pid::text AS name,
+           concat_ws(', ', usename, nullif(application_name, '')) AS owner,
+           greatest(age(backend_xmin), age(backend_xid)) AS transactions, xact_start AS since
+    FROM pg_stat_activity
+    WHERE (datname = current_database() OR datid IS NULL) AND usename IS NOT NULL AND pid <> pg_backend_pid()
+      AND pid NOT IN (SELECT pid FROM pg_stat_progress_vacuum)
+    UNION ALL
+    SELECT 'slot', slot_name::text, '', age(xmin), NULL FROM pg_replication_slots
+    UNION ALL
+    SELECT 'prepared', gid, owner::text, age(transaction), prepared FROM pg_prepared_xacts
+    WHERE database = current_database()
+) AS holders
+WHERE transactions IS NOT NULL ORDER BY transactions DESC, since LIMIT 10
+"""
+
+
+def examine(database: Database) -> Facts:
+    """See `Broker.examine`."""
+    with closing(database.connect(installs=False)) as connection:
+        found = _collect(connection, database)
+    is_usable = found.schema == found.known_schema and not found.missing and not found.denials
+    return Facts(
+        location=database.location,
+        server=database.server,
+        postgres=found,
+        not_asked=[] if is_usable else ["queues, jobs and workers: dibs' schema is not usable"],
+        has_queues=is_usable,
+        has_jobs=is_usable,
+        has_workers=is_usable,
+    )
+
+
+def _collect(connection: PostgresConnection, database: Database) -> PostgresFacts:
+    schema = database.schema
+    role, is_read_only, settings_off, may_install = connection.execute(_ROLE, (schema,)).fetchone()
+    denials = json.loads(connection.execute(rights.LACKING, (schema,)).fetchone()[0] or "[]")
+    missing = [name for name in installer.missing(connection, schema) if name]
+    has_tables = "dibs_meta" not in missing
+    return PostgresFacts(
+        version=connection.server_version // 10_000,
+        oldest_version=OLDEST_SERVER,
+        role=role,
+        schema_name=schema,
+        schema=installer.read_meta(connection)[0] if has_tables and not denials else None,
+        known_schema=installer.SCHEMA_VERSION,
+        has_tables=has_tables,
+        missing=missing,
+        may_install=may_install,
+        denials=denials,
+        grant="; ".join(rights.grant(schema, role)),
+        is_pooled=connection.is_pooled,
+        is_read_only=is_read_only,
+        settings_off=settings_off,
+        clock_offset=database.clock.skew / 1000,
+        holders=[
+            SnapshotHolder(kind=kind, name=name, owner=owner, transactions=transactions, seconds=seconds)
+            for kind, name, owner, transactions, seconds in connection.execute(_HOLDERS)
+        ],
+    )

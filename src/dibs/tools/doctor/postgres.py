@@ -1,0 +1,141 @@
+"""Findings about a PostgreSQL server, and about dibs' schema and rights there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dibs.model.facts import PostgresFacts, SnapshotHolder
+from dibs.text.commands import url_setting
+from dibs.tools.doctor.finding import Finding, count, list_names
+from dibs.tools.doctor.snapshot import DoctorSnapshot
+
+#: A snapshot is old after this many seconds or transactions.
+_OLD_SECONDS, _OLD_TRANSACTIONS = 600, 100_000
+_IF_OFF = {
+    "fsync": "A power cut or a crash of the machine can lose confirmed jobs and corrupt the database.",
+    "autovacuum": "Each job leaves deleted rows. Unless you run VACUUM yourself, the tables grow without limit.",
+}
+#: For each kind of holder, its description and the SQL that releases it.
+_HOLDERS = {
+    "session": ("The transaction of process {}", "let it finish, or end it: SELECT pg_terminate_backend({})"),
+    "standby": (
+        "The standby behind process {}",
+        "end the long query on the standby of process {}, or turn its hot_standby_feedback off",
+    ),
+    "slot": ("The replication slot {}", "let its standby catch up, or drop it: SELECT pg_drop_replication_slot({})"),
+    "prepared": ("The prepared transaction {}", "have its coordinator finish it, or run: ROLLBACK PREPARED {}"),
+}
+
+
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+    """Yield the findings."""
+    server = scene.facts.postgres
+    if server is None:
+        return
+    yield from _server(scene, server)
+    yield from _schema(scene, server)
+    if server.denials:
+        yield Finding(
+            name="missing-rights",
+            severity="problem",
+            what=f"Role {server.role!r} lacks {list_names(server.denials)}.",
+            why="Producers and workers need to read and write all of dibs' tables.",
+            mend=f"run as the schema's owner: {server.grant}",
+        )
+    if oldest := next(filter(_is_old, server.holders), None):
+        yield _old_snapshot(oldest)
+
+
+def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
+    if server.version < server.oldest_version:
+        yield Finding(
+            name="server-too-old",
+            severity="problem",
+            what=f"The server is {scene.facts.server}.",
+            why=f"dibs needs PostgreSQL {server.oldest_version} or newer.",
+            mend="upgrade the server",
+        )
+    if server.is_read_only:
+        yield Finding(
+            name="read-only",
+            severity="problem",
+            what="The server is read-only: it is a standby, or default_transaction_read_only is on.",
+            why="Jobs cannot be enqueued or run.",
+            mend=f"name the primary server in {url_setting()}, or all servers as host1,host2",
+        )
+    if server.is_pooled:
+        yield Finding(
+            name="pooler",
+            severity="warning",
+            what="The URL leads to a connection pooler, such as PgBouncer.",
+            why="Behind a transaction pooler, workers poll for jobs, and a dead worker's jobs wait 15 seconds "
+            "instead of half a second.",
+            mend="give workers a URL that leads directly to the server; producers can keep this one",
+        )
+    for setting in server.settings_off:
+        yield Finding(
+            name="unsafe-setting",
+            severity="warning",
+            what=f"The server runs with {setting} off.",
+            why=_IF_OFF[setting],
+            mend=f"run as a superuser: ALTER SYSTEM SET {setting} = on; SELECT pg_reload_conf()",
+        )
+
+
+def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
+    name = f"schema {server.schema_name!r}"
+    by_administrator = f"{scene.command('schema')}  # prints the SQL, which role {server.role!r} may not run"
+    if not server.has_tables:
+        by_worker = f"{scene.worker_command()}  # creates them; or set {url_setting()} to the right database"
+        yield Finding(
+            name="no-tables",
+            severity="problem",
+            what=f"{scene.facts.location} has no dibs tables in the {name}.",
+            why="No job was ever enqueued there, so it may be the wrong database or schema.",
+            mend=by_worker if server.may_install else by_administrator,
+        )
+    elif server.schema is not None and server.schema > server.known_schema:
+        yield Finding(
+            name="newer-schema",
+            severity="problem",
+            what=f"The {name} has version {server.schema}; this dibs supports up to {server.known_schema}.",
+            why="A newer version of dibs has changed it, and this version cannot use it.",
+            mend="install the newest dibs, then restart the workers",
+        )
+    elif server.schema is not None and server.schema < server.known_schema:
+        yield Finding(
+            name="older-schema",
+            severity="problem",
+            what=f"The {name} has version {server.schema}; this dibs needs version {server.known_schema}.",
+            why="Jobs cannot be enqueued or run.",
+            mend="restore the row of its table dibs_meta from a backup",
+        )
+    elif server.missing:
+        yield Finding(
+            name="older-schema",
+            severity="warning" if server.may_install else "problem",
+            what=f"The {name} lacks {list_names(server.missing)}.",
+            why="The next producer or worker of this version adds them. Older versions keep working."
+            if server.may_install
+            else "Producers and workers of this version cannot start without them.",
+            mend=f"{scene.worker_command()}  # adds them" if server.may_install else by_administrator,
+        )
+
+
+def _is_old(holder: SnapshotHolder) -> bool:
+    return holder.transactions >= _OLD_TRANSACTIONS or (holder.seconds or 0) >= _OLD_SECONDS
+
+
+def _old_snapshot(holder: SnapshotHolder) -> Finding:
+    what, mend = _HOLDERS[holder.kind]
+    name = holder.name if holder.kind in {"session", "standby"} else "'{}'".format(holder.name.replace("'", "''"))
+    owner = f" ({holder.owner})" if holder.owner else ""
+    minutes = "" if holder.seconds is None else f"{count(int(holder.seconds // 60), 'minute')} and "
+    age = minutes + count(holder.transactions, "transaction")
+    return Finding(
+        name="old-snapshot",
+        severity="warning",
+        what=f"{what.format(name)}{owner} has blocked vacuum for {age}.",
+        why="Until it ends, the space of finished jobs is not reused, and dibs' tables grow.",
+        mend=mend.format(name),
+    )
