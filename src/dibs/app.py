@@ -361,7 +361,7 @@ class Dibs:
         return self._send_all((body,), options, headers)[0]
 
     def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Enqueue many calls in one batch. SQLite stores all of them or none.
+        """Enqueue many calls in one batch. SQLite and PostgreSQL store all of them or none.
 
         Args:
             prepared: results of `task.prepare(...)`, of any tasks.
@@ -373,18 +373,20 @@ class Dibs:
         return self._enqueue(messages_of(prepared))
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
-        """Enqueue jobs inside your own SQLite transaction, so that they exist only if it commits.
+        """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
 
-        An idle worker notices them within a second of the commit.
+        An idle worker notices them within a second of the commit. On PostgreSQL, an error of the connection itself,
+        such as a serialization failure, is raised as your driver raises it.
 
         Args:
-            connection: a `sqlite3` connection, or a SQLAlchemy session or connection, to the file of this app's
-                broker (`sqlite:///file.db?share=1`).
+            connection: a connection to the database of this app's broker. For PostgreSQL, one of psycopg or psycopg2.
+                For SQLite, one of `sqlite3`, and the URL needs `?share=1`. A SQLAlchemy session or connection works
+                for both.
             prepared: results of `task.prepare(...)`.
 
         Raises:
-            BadOption: this app's broker is not SQLite.
-            UsageError: the connection is to another file, or is in autocommit mode without a transaction.
+            BadOption: this app's broker is neither SQLite nor PostgreSQL.
+            UsageError: the connection is to another database, or is in autocommit mode without a transaction.
             JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
         """
         broker = self._connection.broker  # which declares nothing: that would wait for the caller's own write lock
@@ -392,6 +394,19 @@ class Dibs:
         self._check(messages)
         messages = self._pass_on(messages, functools.partial(broker.send_in, connection))
         return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
+
+    async def aenqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+        """Enqueue jobs inside your own asynchronous PostgreSQL transaction. See `enqueue_in`.
+
+        Args:
+            connection: a connection of asyncpg, psycopg's `AsyncConnection`, or SQLAlchemy's `AsyncSession` or
+                `AsyncConnection`.
+            prepared: results of `task.prepare(...)`.
+        """
+        from dibs.process.lending import lend  # noqa: PLC0415 -- keeps `import dibs` light
+
+        calls = list(prepared)  # a generator may use the caller's objects, which belong to this thread
+        return await lend(connection, notices.from_here(lambda lent: self.enqueue_in(lent, calls)))
 
     # Asking
 

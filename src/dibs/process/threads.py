@@ -59,7 +59,7 @@ class Pool:
         from concurrent.futures import Future  # noqa: PLC0415
 
         future: Future[T] = Future()
-        if sys.is_finalizing() or not self._submit(functools.partial(_resolve, future, function)):
+        if sys.is_finalizing() or not self._submit(functools.partial(resolve, future, function)):
             return function()
         return await asyncio.wrap_future(future)
 
@@ -91,7 +91,8 @@ class Pool:
             return None
 
 
-def _resolve(future: Future[T], function: Callable[[], T]) -> None:
+def resolve(future: Future[T], function: Callable[[], T]) -> None:
+    """Call a function and give its outcome to the future, unless that is cancelled."""
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(function())

@@ -1,6 +1,6 @@
-"""`enqueue_in` inside a sandbox: holds jobs back until the caller's SQLite transaction commits.
+"""`enqueue_in` inside a sandbox: holds jobs back until the caller's transaction commits.
 
-The connection's trace callback reports commits and rollbacks, so nothing is written to the caller's database.
+Nothing is written to the caller's database. On SQLite, the connection's trace callback reports commits and rollbacks.
 """
 
 from __future__ import annotations
@@ -11,8 +11,13 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from dibs.brokers.sqlite import caller_transaction
+from dibs.process.lending import Lent
+
+if TYPE_CHECKING:
+    from dibs.brokers.postgres.commit_listener import CommitListener
 
 Action = Callable[[], object]
 
@@ -22,11 +27,15 @@ class WatchedConnections:
 
     def __init__(self) -> None:
         self._tracers: dict[sqlite3.Connection, _Tracer] = {}
+        self._listener: CommitListener | None = None
         self._committed: deque[Action] = deque()
         self._lock = threading.RLock()
 
     def on_commit(self, given: object, action: Action) -> None:
         """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
+        if _is_postgres(given):
+            self._listen().add(given, action)
+            return
         connection = caller_transaction.unwrap(given)
         caller_transaction.join_transaction(connection, connection.cursor())
         if connection not in self._tracers:
@@ -38,16 +47,37 @@ class WatchedConnections:
         with self._lock:
             for tracer in list(self._tracers.values()):
                 tracer.check_end()
+            if self._listener is not None:
+                self._listener.poll()
             has_any = bool(self._committed)
             while self._committed:
                 self._committed.popleft()()
             return has_any
 
     def close(self) -> None:
-        """Stop tracing."""
+        """Stop tracing and listening."""
+        if self._listener is not None:
+            self._listener.close()
         for connection in self._tracers:
             with suppress(sqlite3.ProgrammingError):  # it is closed, or belongs to another thread
                 connection.set_trace_callback(None)
+
+    def _listen(self) -> CommitListener:
+        from dibs.brokers.postgres.commit_listener import CommitListener  # noqa: PLC0415 -- needs the extra
+
+        with self._lock:
+            self._listener = self._listener or CommitListener(self._committed.append)
+            return self._listener
+
+
+def _is_postgres(given: Any) -> bool:
+    if isinstance(given, Lent) or hasattr(given, "stream"):  # SQLite has no asynchronous form
+        return True
+    if hasattr(given, "get_bind"):
+        given = given.connection()
+    if hasattr(given, "dialect"):
+        return bool(given.dialect.name == "postgresql")
+    return hasattr(getattr(given, "info", None), "transaction_status") or getattr(given, "vendor", "") == "postgresql"
 
 
 class _Tracer:

@@ -136,7 +136,7 @@ class RabbitBroker:
     def send_in(self, connection: object, messages: Sequence[Message]) -> None:
         """Refuse: this broker cannot join a database transaction."""
         del connection, messages
-        raise BadOption(f"enqueue_in needs an SQLite broker; this app's is {self.location}.")
+        raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, limit: int) -> GatedConsumer:
         """Begin to receive from these queues. See `Broker.consume`."""

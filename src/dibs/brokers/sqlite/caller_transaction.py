@@ -22,11 +22,16 @@ from dibs.brokers.sqlite.savepoints import keep_open
 from dibs.brokers.sqlite.store import busy_text, check_known, check_owner, open_connection
 from dibs.brokers.sqlite.transactions import begin
 from dibs.brokers.tables import schema
-from dibs.errors import BrokerBusy, DibsError, StoreUnusable, UsageError
+from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageError
+from dibs.process.lending import Lent
 
 
 def unwrap(given: Any) -> sqlite3.Connection:
     """Return the `sqlite3` connection behind a SQLAlchemy session or connection, or `given` if it is one itself."""
+    if isinstance(given, Lent):
+        raise BadOption(
+            "aenqueue_in needs a PostgreSQL broker. On SQLite, call enqueue_in with a sqlite3 connection."
+        )
     found = given
     if not hasattr(found, "stream"):  # only the asyncio classes have it
         if hasattr(found, "get_bind"):
