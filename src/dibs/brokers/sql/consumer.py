@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from contextlib import suppress
 
 from dibs.brokers.sql import cancels
@@ -65,6 +65,21 @@ class SqlConsumer:
         self._cancelled: dict[Receipt, Delivery] = {}
         self._undeclared: dict[str, int] = {}
 
+    @property
+    def held(self) -> KeysView[Receipt]:
+        """The receipts of the deliveries that are claimed and not settled."""
+        return self._held.keys()
+
+    def continued_on(self, session: WorkerSession, held: Collection[Receipt]) -> SqlConsumer:
+        """Return this consumer's successor after a lost connection. It keeps the deliveries that are `held`."""
+        successor = SqlConsumer(session, self._queues, prefix=self._prefix)
+        successor._claims = self._claims
+        successor._held = {receipt: self._held[receipt] for receipt in held}
+        return successor
+
+    def run_in_background(self) -> None:
+        """Do nothing: the database is on this machine."""
+
     def declare_limits(self, limits: Mapping[str, int]) -> None:
         """See `Consumer.declare_limits`."""
         self._undeclared = dict(limits)
@@ -96,10 +111,7 @@ class SqlConsumer:
         session = self._session
         if limit > 0 and self._was_idle and len(self._queues) == 1 and (got := self._claim_at_once(limit)):
             return got  # these jobs start before any upkeep, for which `fileno` stays readable
-        if session.tend():
-            self._look_for_cancels()
-        self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
-        session.repair(self._held)
+        self.keep_house()
         if self._is_unsure and limit > 0:
             session.set_idle(is_idle=True)
         is_idle = session.is_idle()  # then it is woken for every job that this claim misses
@@ -117,6 +129,13 @@ class SqlConsumer:
         if not got:
             self._is_unsure |= session.free_space(is_idle=not self._held) and self._has_room
         return got
+
+    def keep_house(self) -> None:
+        """Do the upkeep that is due. `receive` includes it."""
+        if self._session.tend():
+            self._look_for_cancels()
+        self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
+        self._session.repair(self._held)
 
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
@@ -253,13 +272,18 @@ class SqlConsumer:
         return bool(delivery.receipt[1] >> CLAIM_BITS == self._session.id)
 
     def _check_owner(self) -> None:
-        if os.getpid() != self._pid:
-            raise DibsError(
-                f"This consumer belongs to process {self._pid}; a forked child can't use it. Let the child call "
-                "consume() itself."
-            )
-        if not self._session.is_open:
-            raise DibsError("This consumer is closed.")
+        check_owner(self._pid, is_open=self._session.is_open)
+
+
+def check_owner(pid: int, *, is_open: bool) -> None:
+    """Refuse the use of a consumer that is closed, or that the process `pid` made before it forked this one."""
+    if os.getpid() != pid:
+        raise DibsError(
+            f"This consumer belongs to process {pid}; a forked child can't use it. Let the child call "
+            "consume() itself."
+        )
+    if not is_open:
+        raise DibsError("This consumer is closed.")
 
 
 def _size(outcomes: Settled) -> int:

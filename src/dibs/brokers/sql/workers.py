@@ -41,7 +41,7 @@ COLUMNS = ", ".join(Worker._fields)
 
 _ALL = f"SELECT {COLUMNS} FROM dibs_workers ORDER BY id"  # noqa: S608 -- of constants
 _FREE_SLOT = """
-SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers)
+SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers) AS taken
 WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
 """
 _ADD = insert_into("dibs_workers", ("slot", "host", "pid", "boot", "started", "lock", "queues")) + " RETURNING id"

@@ -75,6 +75,8 @@ class BrokerClient:
         self._on_dead = ready.on_dead
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
+        else:  # a burst worker must know that no claim is under way when it counts the queues
+            self._consumer.run_in_background()
         self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
         if not self._broker.capabilities.counts_deaths:
             self.returns = OF_ANY_CAUSE

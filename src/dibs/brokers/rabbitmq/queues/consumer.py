@@ -70,6 +70,9 @@ class RabbitConsumer:
                 f"{receiver.link.location} did not answer within {handover_timeout:g} s."
             )
 
+    def run_in_background(self) -> None:
+        """Do nothing: no call waits for the server."""
+
     def schedule(self, member: Member) -> Scheduler:
         """Take part in running the schedules. See `Consumer.schedule`."""
         return self._start_scheduler(member)

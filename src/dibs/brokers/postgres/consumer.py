@@ -1,0 +1,195 @@
+"""`Consumer` for PostgreSQL. It runs on its owner's thread, and passes all work to `consumer_thread.py`.
+
+At first each call waits for the server, so it behaves as on the other engines. After `run_in_background` no call
+waits, and the thread claims jobs for the room that the last `receive` left.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import time
+from collections.abc import Callable, Mapping, Sequence
+
+from dibs.brokers.postgres.consumer_thread import ConsumerThread
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.mailbox import Mailbox
+from dibs.brokers.sql.consumer import check_owner
+from dibs.brokers.sql.settlement import Settled
+from dibs.errors import BrokerUnavailable, ReceiptLost
+from dibs.ledger.job_info import Note
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery
+from dibs.schedules.members import Member
+
+_LOG = logging.getLogger("dibs.postgres")
+
+#: Seconds that closing waits at least: with a connection, and without one.
+_LAST_MOMENT, _LAST_ATTEMPT = 5.0, 1.0
+#: Seconds between two checks of the remaining time while closing.
+_LOOK = 0.25
+#: Seconds that a worker waits for the outcomes of jobs that have outlived another worker.
+_SUSPECT_TIMEOUT = 1.0
+
+
+class PostgresConsumer:
+    """Used by one thread of one process. See `dibs.brokers.contract.Consumer`.
+
+    Args:
+        queues: the names, with the namespace.
+        prefix: the namespace with its dot, or "".
+    """
+
+    def __init__(self, database: Database, queues: Sequence[str], *, prefix: str) -> None:
+        self._pid = os.getpid()
+        self._database = database
+        self._mailbox = mailbox = Mailbox()
+        try:
+            self._thread = ConsumerThread(database, mailbox, queues, prefix=prefix)
+        except BaseException:
+            mailbox.close()  # for the thread, which did not start
+            mailbox.close()
+            raise
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._mailbox.is_closing
+
+    def run_in_background(self) -> None:
+        """See `Consumer.run_in_background`."""
+        self._mailbox.is_in_background = True
+
+    def declare_limits(self, limits: Mapping[str, int]) -> None:
+        """See `Consumer.declare_limits`."""
+        self._mailbox.limits = dict(limits)
+        self._wait(self._mailbox.post())
+
+    def schedule(self, member: Member) -> PostgresScheduler:
+        """See `Consumer.schedule`."""
+        return PostgresScheduler(self._mailbox, member, self._wait)
+
+    def fileno(self) -> int:
+        """See `Consumer.fileno`."""
+        return self._mailbox.for_owner.fileno()
+
+    def timeout(self) -> float | None:
+        """Return the seconds until the lease runs out, which changes `lost`. The thread keeps all other times."""
+        left = self._mailbox.lease_end - time.monotonic()
+        return left if 0 < left < math.inf else None
+
+    def receive(self, limit: int) -> list[Delivery]:
+        """See `Consumer.receive`."""
+        self._check_owner()
+        mailbox = self._mailbox
+        if mailbox.is_in_background:
+            self._report_refused()
+            return mailbox.take(limit)
+        is_answered = limit <= 0 or self._wait(mailbox.ask(limit))
+        taken = mailbox.take(limit)
+        if not (taken or is_answered):
+            timeout = self._database.timeout
+            raise mailbox.outage or BrokerUnavailable(
+                f"{self._database.location} did not answer within {timeout:g} s."
+            )
+        return taken
+
+    def settle(self, outcomes: Settled) -> None:
+        """See `Consumer.settle`. The thread keeps the outcomes until the server has recorded or refused them."""
+        self._check_owner()
+        mailbox = self._mailbox
+        number = mailbox.post(outcomes=outcomes)
+        if not mailbox.is_in_background:
+            self._wait(number)
+            if refused := mailbox.take_refused():
+                raise ReceiptLost(refused)
+        elif mailbox.outage is None and any(delivery.returns for delivery, _ in outcomes):
+            mailbox.wait(number, _SUSPECT_TIMEOUT)  # the job that starts next may kill this worker too
+
+    def lost(self) -> Sequence[Delivery]:
+        """See `Consumer.lost`."""
+        return self._mailbox.lost()
+
+    def cancelled(self) -> Sequence[Delivery]:
+        """See `Consumer.cancelled`."""
+        return self._mailbox.cancelled()
+
+    def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        """See `Consumer.note`. During an outage, only the interrupted runs are kept."""
+        self._check_owner()
+        if self._mailbox.outage is not None:
+            notes = [(delivery, note) for delivery, note in notes if note.interrupted is not None]
+        if notes:
+            self._wait(self._mailbox.post(notes=notes))
+
+    def show(self, snapshot: WorkerInfo) -> None:
+        """See `Consumer.show`."""
+        self._check_owner()
+        self._mailbox.status = snapshot
+        self._wait(self._mailbox.post())
+
+    def keep_open(self) -> Sequence[int]:
+        """Return no descriptors: the server detects a death by the connection."""
+        return ()
+
+    def close(self, timeout: Callable[[], float] | None = None) -> None:
+        """See `Consumer.close`."""
+        mailbox = self._mailbox
+        if mailbox.is_closing or os.getpid() != self._pid:
+            return
+        mailbox.begin_closing()
+        began = time.monotonic()
+        try:
+            while not self._thread.join(_LOOK):
+                waited = time.monotonic() - began
+                is_late = waited >= self._database.timeout or (timeout is not None and timeout() <= 0)
+                if is_late and waited >= (_LAST_MOMENT if mailbox.outage is None else _LAST_ATTEMPT):
+                    _LOG.warning("This worker could not reach the server in time. Others will take over its jobs.")
+                    break
+            self._report_refused()
+        finally:
+            mailbox.is_abandoned = True
+            mailbox.close()
+
+    def _wait(self, number: int) -> bool:
+        """Wait for the thread to handle a post, unless it runs in the background."""
+        return self._mailbox.is_in_background or self._mailbox.wait(number, self._database.timeout)
+
+    def _report_refused(self) -> None:
+        if refused := self._mailbox.take_refused():
+            ids = ",".join(each.message.id for each in refused[:10])
+            _LOG.warning(
+                "Jobs ended after the broker took them back; they run again. count=%d jobs=%s", len(refused), ids
+            )
+
+    def _check_owner(self) -> None:
+        check_owner(self._pid, is_open=not self._mailbox.is_closing)
+
+
+class PostgresScheduler:
+    """See `Scheduler`. The consumer's thread runs the shared `SqlScheduler`: by itself if it is in the background."""
+
+    def __init__(self, mailbox: Mailbox, member: Member, wait: Callable[[int], bool]) -> None:
+        self._mailbox = mailbox
+        self._wait = wait
+        mailbox.member = member
+
+    @property
+    def is_caught_up(self) -> bool:
+        """See `Scheduler.is_caught_up`."""
+        return self._mailbox.is_caught_up
+
+    def poll(self) -> float:
+        """See `Scheduler.poll`."""
+        mailbox = self._mailbox
+        if not mailbox.is_closing:
+            self._wait(mailbox.post(polls_scheduler=True))
+        return math.inf if mailbox.is_in_background else max(0.0, mailbox.next_schedule_poll - time.monotonic())
+
+    def close(self) -> None:
+        """See `Scheduler.close`."""
+        mailbox = self._mailbox
+        if mailbox.member is not None and not mailbox.is_closing:
+            mailbox.member = None
+            self._wait(mailbox.post())

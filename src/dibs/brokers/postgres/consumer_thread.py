@@ -1,0 +1,248 @@
+"""The thread that owns a worker's only connection. It runs the shared `SqlConsumer` and the scheduler.
+
+Each turn records outcomes, claims what the owner has asked for, and keeps the lease. When the connection ends, the
+thread keeps the outcomes, connects again and compares: a job that the server says it holds unknowingly is requeued,
+and a job that it no longer holds is lost. A worker that was taken for dead joins again under a new id.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections.abc import Mapping, Sequence
+
+from dibs.brokers.postgres import liveness
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.mailbox import Mailbox, Requests
+from dibs.brokers.postgres.wakeups import Polling
+from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.scheduler import SqlScheduler
+from dibs.brokers.sql.settlement import Receipt
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.backoff import Backoff
+from dibs.system.polling import poll_for
+
+_LOG = logging.getLogger("dibs.postgres")
+
+#: The pauses after failures. The first failure gets none, so a cut connection is back before others notice.
+_BACKOFF = Backoff(first=0.05, limit=2.0)
+#: Seconds between two warnings about the same outage.
+_WARN_EVERY = 60.0
+
+
+class ConsumerThread:
+    """The constructor connects, and starts the thread. All methods but `join` run on it."""
+
+    def __init__(self, database: Database, mailbox: Mailbox, queues: Sequence[str], *, prefix: str) -> None:
+        self._database = database
+        self._mailbox = mailbox
+        self._queues = queues
+        self._prefix = prefix
+        self._requests = Requests()
+        self._polling = Polling()
+        self._failures = 0
+        self._next_warning = 0.0
+        #: The receipts of a settle that has not been answered.
+        self._in_doubt: set[Receipt] = set()
+        self._next_comparison = math.inf
+        self._session = self._connect_first()
+        self._consumer = SqlConsumer(self._session, queues, prefix=prefix)
+        self._limits: Mapping[str, int] | None = None
+        self._status: WorkerInfo | None = None
+        self._scheduler: SqlScheduler | None = None
+        self._thread = threading.Thread(target=self._run, name="dibs-postgres-consumer", daemon=True)
+        self._thread.start()
+
+    def join(self, timeout: float) -> bool:
+        """Wait for the thread's end, and tell whether it came."""
+        self._thread.join(timeout)
+        return not self._thread.is_alive()
+
+    def _connect_first(self) -> PostgresWorkerSession:
+        """Wait for a server that is starting or full, as long as an enqueue would."""
+        deadline = time.monotonic() + self._database.timeout
+        failures = 0
+        while True:
+            try:
+                session = PostgresWorkerSession(self._database, self._queues, None)
+                break
+            except BrokerUnavailable:
+                failures += 1
+                if (left := deadline - time.monotonic()) <= 0:
+                    raise
+                time.sleep(min(left, _BACKOFF.delay_after(failures)))
+        if session.connection.is_pooled:
+            _LOG.warning(
+                "This worker is connected through a pooler, so it polls for jobs, and if it dies, its jobs wait for "
+                "%g s. Give workers the server's direct URL. broker=%s",
+                liveness.LEASE,
+                self._database.location,
+            )
+        return session
+
+    def _run(self) -> None:
+        try:
+            self._serve()
+        except Exception as error:  # noqa: BLE001 -- the owner raises it
+            self._mailbox.fail(error, has_stopped=True)
+        finally:
+            self._session.connection.close()
+            self._mailbox.close()
+
+    def _serve(self) -> None:
+        mailbox = self._mailbox
+        while not mailbox.is_abandoned:
+            is_closing = mailbox.is_closing  # read first: all outcomes are posted before it is set
+            self._requests = mailbox.collect(self._requests)
+            try:
+                if self._session.connection.is_closed:
+                    self._reconnect()
+                if is_closing:
+                    self._record()
+                    self._consumer.close()
+                    return
+                self._turn()
+            except StoreGone:
+                raise
+            except BrokerError as error:
+                self._back_off(error)
+
+    def _turn(self) -> None:
+        mailbox, session, polling = self._mailbox, self._session, self._polling
+        if (limits := mailbox.limits) is not self._limits and limits is not None:
+            self._consumer.declare_limits(limits)
+            self._limits = limits
+        if self._requests.outcomes:
+            polling.hurry()  # they may have freed keys, or made jobs ready
+        self._record()
+        self._run_schedules()
+        room = mailbox.room
+        if room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
+            self._claim(room)
+        else:
+            self._consumer.keep_house()
+        if (status := mailbox.status) is not self._status and status is not None:
+            self._consumer.show(status)
+            self._status = status
+        self._keep_lease()
+        if session.read_news():
+            polling.hurry()
+        may_have_work = time.monotonic() >= polling.due
+        cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
+        mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
+        self._failures = 0
+        self._wait(polls=bool(mailbox.room) or not may_have_work)
+
+    def _record(self) -> None:
+        """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""
+        requests = self._requests
+        if requests.notes:
+            self._consumer.note(requests.notes)
+            requests.notes = []
+        if not requests.outcomes:
+            return
+        try:
+            self._consumer.settle(requests.outcomes)
+        except ReceiptLost as error:
+            self._mailbox.refuse(error.deliveries)
+        except BrokerError:
+            if self._session.connection.is_closed:
+                self._in_doubt = {each.receipt for each, _ in requests.outcomes} & self._consumer.held
+            raise
+        requests.outcomes = []
+
+    def _run_schedules(self) -> None:
+        mailbox, member = self._mailbox, self._mailbox.member
+        if member is None:
+            if self._scheduler is not None:
+                self._scheduler.close()
+                self._scheduler = None
+            return
+        if self._scheduler is None:
+            self._scheduler, mailbox.next_schedule_poll = self._consumer.schedule(member), 0.0
+        is_due = mailbox.is_in_background and time.monotonic() >= mailbox.next_schedule_poll
+        if is_due or self._requests.polls_scheduler:
+            wait = self._scheduler.poll()
+            mailbox.next_schedule_poll, mailbox.is_caught_up = time.monotonic() + wait, self._scheduler.is_caught_up
+            self._requests.polls_scheduler = False
+
+    def _claim(self, room: int) -> None:
+        claimed = self._consumer.receive(room)
+        self._mailbox.put(claimed)
+        if claimed:
+            self._polling.hurry()
+        if len(claimed) < room:
+            self._polling.plan(self._consumer.timeout())
+
+    def _keep_lease(self) -> None:
+        membership = self._session.membership
+        if membership.tend():
+            self._polling.hurry()
+        if membership.lease_end != self._mailbox.lease_end:
+            self._mailbox.renew(membership.lease_end)
+        if time.monotonic() >= self._next_comparison:
+            self._session.requeue_strays(self._consumer.held)
+            self._next_comparison = math.inf
+
+    def _wait(self, *, polls: bool) -> None:
+        mailbox, session, now = self._mailbox, self._session, time.monotonic()
+        timeout = 0.0 if session.membership.has_cancels else session.membership.timeout()
+        if polls:
+            timeout = min(timeout, self._polling.due - now)
+        if mailbox.is_in_background and self._scheduler is not None:
+            timeout = min(timeout, mailbox.next_schedule_poll - now)
+        if timeout > 0:
+            poll_for(mailbox.for_thread, session).poll(timeout * 1000)
+        if session.read_news():
+            self._polling.hurry()
+
+    def _reconnect(self) -> None:
+        earlier = self._session.membership.identity
+        self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
+        is_same = session.membership.identity == earlier
+        try:
+            held = session.requeue_strays(self._consumer.held)
+        except BrokerError:
+            session.connection.close()
+            raise
+        if is_same:  # only its own settle can have ended these
+            recorded = self._in_doubt - held
+            self._requests.outcomes = [each for each in self._requests.outcomes if each[0].receipt not in recorded]
+        self._in_doubt = set()
+        self._consumer = self._consumer.continued_on(session, held)
+        self._limits = self._status = self._scheduler = None
+        # The last connection may still deliver a claim to the server.
+        self._next_comparison = time.monotonic() + liveness.LEASE
+        self._polling.hurry()
+        self._mailbox.keep_only(held)
+        self._mailbox.outage, self._next_warning = None, 0.0
+        if is_same:
+            _LOG.info("Connected to PostgreSQL again. broker=%s", self._database.location)
+        else:
+            _LOG.warning("This worker was taken for dead and has joined again. Its jobs were requeued.")
+
+    def _back_off(self, error: BrokerError) -> None:
+        mailbox = self._mailbox
+        self._failures += 1
+        if self._session.connection.is_closed:
+            mailbox.outage = error
+            if time.monotonic() >= self._next_warning:
+                self._next_warning = time.monotonic() + _WARN_EVERY
+                _LOG.warning("No connection to PostgreSQL; trying again. error=%s", error)
+        else:
+            if self._failures > 1 or not isinstance(error, BrokerBusy):  # the loser of a deadlock just tries again
+                mailbox.fail(error)
+            self._keep_lease_despite_errors()
+        if self._failures > 1:
+            mailbox.sleep(min(_BACKOFF.delay_after(self._failures - 1), liveness.LEASE / 8))
+
+    def _keep_lease_despite_errors(self) -> None:
+        """A worker whose outcomes are refused, as on a full disk, is alive all the same."""
+        try:
+            self._keep_lease()
+        except BrokerError:
+            return  # the next turn reports it

@@ -1,0 +1,202 @@
+"""Which workers are alive. A worker has a lease, and a lock that makes the usual case fast. Jobs have neither.
+
+1. Each direct connection holds an advisory lock. A lock that is free twice in a row means death; the gap lets a live
+   worker reconnect. Behind a pooler a worker takes no lock, because the pooler's sessions are not its own.
+2. A worker that has sent no heartbeat for a lease, by the server's clock, is dead.
+3. After a restart of the server, a free lock proves nothing until its worker has connected again.
+4. Only a steady worker judges. After reconnecting, it first waits for a lease. After a stall or its start, it waits
+   as long before it judges leases. An outage therefore moves no job.
+5. A recovery and the claims of its worker exclude each other, and a worker without a row cannot claim.
+6. A worker that reconnects compares its jobs with the server's: see `consumer_thread.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import secrets
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from dibs.brokers.postgres import errors, wakeups
+from dibs.brokers.sql import workers
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sql.workers import COLUMNS, Worker
+from dibs.brokers.tables.connection import Connection
+from dibs.ledger.snapshot import WorkerInfo
+
+if TYPE_CHECKING:
+    from dibs.brokers.postgres.database import Database
+    from dibs.brokers.postgres.session import PostgresSession
+
+_LOG = logging.getLogger("dibs.postgres")
+
+#: Seconds without a heartbeat after which a worker is dead, and the heartbeats in that time.
+LEASE, _BEATS = 15.0, 15
+#: Seconds between two looks for dead workers.
+_LOOK_EVERY = 0.2
+
+_STATUS = msgspec.json.Decoder(WorkerInfo)
+
+# The functions are served by the primary keys.
+_ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
+_BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?)"
+_SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
+_SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
+_OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"
+_FORGET = "DELETE FROM dibs_sessions WHERE worker = ?"
+_IS_ALIVE = """
+SELECT 1 FROM dibs_session_1(?) AS its
+WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
+"""
+_READ_STATUS = "SELECT status FROM dibs_session_1(?)"
+
+
+class Identity(NamedTuple):
+    """What a worker keeps from one connection to the next."""
+
+    id: int
+    token: str
+
+
+def is_alive(connection: Connection, worker: Worker) -> bool:
+    """Tell whether a worker is connected, and its lease lasts."""
+    return connection.execute(_IS_ALIVE, (worker.id,)).fetchone() is not None
+
+
+def read_status(connection: Connection, worker: Worker) -> WorkerInfo | None:
+    """Return a worker's last status, or None if it is missing or of another version."""
+    (status,) = connection.execute(_READ_STATUS, (worker.id,)).fetchone()
+    try:
+        return None if status is None else _STATUS.decode(status)
+    except msgspec.DecodeError:
+        return None
+
+
+class Membership:
+    """A worker's place among the others, for as long as one connection lasts.
+
+    Args:
+        earlier: the worker's identity on its last connection. It gets a new one if it was taken for dead.
+    """
+
+    def __init__(
+        self, database: Database, session: PostgresSession, queues: Sequence[str], earlier: Identity | None
+    ) -> None:
+        self._database = database
+        self._session = session
+        self._connection = session.connection
+        self._has_reconnected = earlier is not None
+        self._began = time.monotonic()
+        #: Until this monotonic time, no other worker can find that the lease has run out.
+        self.lease_end = self._began + LEASE
+        #: A running job may have a cancel request.
+        self.has_cancels = True
+        #: The status that the next heartbeat stores.
+        self._status: bytes | None = None
+        self._next_beat = self._next_look = 0.0
+        self._suspects: set[tuple[int, str | None]] = set()
+        self.identity = earlier if earlier is not None and self._attach(earlier) else self._register(queues)
+
+    def timeout(self) -> float:
+        """Return the seconds until `tend` has work."""
+        return max(0.0, min(self._next_beat, self._next_look) - time.monotonic())
+
+    def tend(self) -> bool:
+        """Send a heartbeat and look for dead workers, if it is time. True: a dead worker was removed.
+
+        Raises:
+            ConnectionLost: also if the server no longer knows the worker or its connection.
+        """
+        now = time.monotonic()
+        if now >= self._next_beat:
+            self._beat(now)
+        return now >= self._next_look and self._look()
+
+    def recover_earlier_deaths(self) -> None:
+        """Requeue the jobs of workers that died before this one began. A worker that only drains would miss them."""
+        self.tend()
+        if self._suspects:
+            time.sleep(_LOOK_EVERY)
+            self._look()
+
+    def expect_peer(self) -> None:
+        """Look for dead workers from now on, without waiting for a heartbeat to find another worker."""
+        self._next_look = min(self._next_look, time.monotonic() + _LOOK_EVERY)
+
+    def publish(self, status: WorkerInfo) -> None:
+        """Store a status with a heartbeat."""
+        self._status = msgspec.json.encode(status)
+        self._beat(time.monotonic())
+
+    def leave(self) -> None:
+        """Requeue the worker's jobs at no cost to them, and remove it."""
+        with transaction(self._session) as changing:
+            if self._connection.execute(_OWN_ROW, self.identity).fetchone() is not None:
+                changing.leave(self.identity.id)
+                self._connection.execute(_FORGET, (self.identity.id,))
+
+    def _register(self, queues: Sequence[str]) -> Identity:
+        token = secrets.token_hex(8)
+        with transaction(self._session) as changing:  # durable, so that a crash cannot give the id out again
+            changing.add_queues(sorted(queues))
+            worker, _ = workers.register(self._connection, queues, started=self._session.jobs.now(), boot=token)
+        identity = Identity(worker, token)
+        if not self._attach(identity):
+            raise errors.lost(self._database.location, "this worker was taken for dead while it started")
+        return identity
+
+    def _attach(self, identity: Identity) -> bool:
+        # Each connection has a lock of its own, because the server may not have noticed the end of the last one.
+        lock = None if self._connection.is_pooled else secrets.randbits(63)
+        with self._session.read():
+            attached = self._connection.execute(_ATTACH, (*identity, lock, LEASE))
+            if lock is not None:
+                self._connection.execute(wakeups.LISTEN)
+            if self._database.may_notify:
+                self._connection.execute(wakeups.TELL, (wakeups.JOINED,))
+            return bool(attached.fetchone()[0])
+
+    def _beat(self, now: float) -> None:
+        with self._session.read():
+            found = self._connection.execute(_BEAT, (self.identity.id, self._status)).fetchone()
+        if found is None:
+            self._connection.close()
+            raise errors.lost(self._database.location, "the server has restarted, or took this worker for dead")
+        has_peers, has_cancels = found
+        self.has_cancels |= has_cancels
+        self._status, self._next_beat, self.lease_end = None, now + LEASE / _BEATS, now + LEASE
+        self._next_look = min(self._next_look, now + _LOOK_EVERY) if has_peers else math.inf
+
+    def _look(self) -> bool:
+        """Recover the workers that seem dead for the second time, without a sign of life in between."""
+        suspects = self._find_suspects()
+        dead, self._suspects = suspects & self._suspects, suspects
+        self._next_look = time.monotonic() + _LOOK_EVERY
+        return sum(map(self._recover, dead)) > 0
+
+    def _find_suspects(self) -> set[tuple[int, str | None]]:
+        is_young = time.monotonic() < self._began + LEASE
+        judges_locks, is_new = not (is_young and self._has_reconnected), is_young and not self._has_reconnected
+        with self._session.read():
+            return set(self._connection.execute(_SUSPECTS, (self.identity.id, judges_locks, is_new)))
+
+    def _recover(self, suspect: tuple[int, str | None]) -> bool:
+        with transaction(self._session) as changing:
+            row = self._connection.execute(_SEIZE, (suspect[0],))
+            if suspect not in self._find_suspects() or (found := row.fetchone()) is None:
+                return False
+            worker = Worker(*found)
+            departure = changing.recover(worker)
+            self._connection.execute(_FORGET, (worker.id,))
+        _LOG.warning(
+            "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d",
+            worker.id,
+            worker.host,
+            worker.pid,
+            departure.requeued,
+        )
+        return True

@@ -1,0 +1,241 @@
+"""What a consumer's owner and its thread share. Every method is thread-safe, and none touches the network.
+
+The owner posts requests, and the thread collects them in one batch per turn. A delivery arrives, is taken by the
+owner, and leaves when the owner settles it.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
+
+from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.errors import BrokerError
+from dibs.ledger.job_info import Note
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery
+from dibs.outcome import Outcome, Released
+from dibs.schedules.members import Member
+from dibs.system.polling import Waker
+
+
+class Requests(msgspec.Struct):
+    """What the owner has asked for since the thread's last turn."""
+
+    notes: list[tuple[Delivery, Note]] = []
+    outcomes: list[tuple[Delivery, Outcome]] = []
+    #: Poll the scheduler, even if it is not due.
+    polls_scheduler: bool = False
+    #: Counts the owner's posts, so that it can wait for the turn that handles one.
+    number: int = 0
+
+
+class Mailbox:
+    """The attributes without an underscore have one writer each, and are replaced, never changed."""
+
+    def __init__(self) -> None:
+        # Written by the owner. Each new connection needs them again.
+        self.limits: Mapping[str, int] | None = None
+        self.member: Member | None = None
+        self.status: WorkerInfo | None = None
+        #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.
+        self.is_in_background = False
+        self.is_closing = False
+        #: The owner has stopped waiting for the thread's end.
+        self.is_abandoned = False
+        # Written by the thread.
+        self.lease_end = math.inf
+        self.is_caught_up = False
+        self.next_schedule_poll = 0.0
+        #: Why there is no connection.
+        self.outage: BrokerError | None = None
+
+        self.for_owner, self.for_thread = Waker(), Waker()
+        self._changed = threading.Condition(threading.Lock())
+        self._is_owner_woken = self._is_thread_woken = False
+        self._users = 2
+        self._requests = Requests()
+        self._answered = 0
+        self._room = 0
+        #: The owner's last `take` left room.
+        self._is_hungry = False
+        self._arrived: list[Delivery] = []
+        self._taken: dict[Receipt, Delivery] = {}
+        self._lost: set[Receipt] = set()
+        self._cancelled: frozenset[Receipt] = frozenset()
+        self._refused: list[Delivery] = []
+        self._error: Exception | None = None
+        self._has_stopped = False
+
+    # For the owner
+
+    def post(
+        self, *, notes: Sequence[tuple[Delivery, Note]] = (), outcomes: Settled = (), polls_scheduler: bool = False
+    ) -> int:
+        """Add requests, and return a number for `wait`. The thread also reads the attributes again."""
+        with self._changed:
+            requests = self._requests
+            requests.notes += notes
+            requests.outcomes += outcomes
+            requests.polls_scheduler |= polls_scheduler
+            requests.number += 1
+            for delivery, _ in outcomes:
+                self._taken.pop(delivery.receipt, None)
+            self._wake_thread()
+            return requests.number
+
+    def ask(self, limit: int) -> int:
+        """Ask for one claim, and return a number for `wait`. The next `take` withdraws the request."""
+        with self._changed:
+            self._room = max(0, limit - len(self._arrived))
+        return self.post()
+
+    def wait(self, number: int, timeout: float) -> bool:
+        """Wait until the thread has handled a post, or has failed to. False: the time ran out."""
+        with self._changed:
+            return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
+
+    def take(self, limit: int) -> list[Delivery]:
+        """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
+        with self._changed:
+            if self._is_owner_woken:
+                self._is_owner_woken = False
+                self.for_owner.clear()
+            had_room, self._room = self._room > 0, 0
+            if (error := self._error) is not None:
+                self._error = error if self._has_stopped else None
+                raise error
+            taken: list[Delivery] = []
+            if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
+                taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
+                self._taken |= {each.receipt: each for each in taken}
+                if surplus:
+                    self._requests.outcomes += [(each, Released()) for each in surplus]
+                    self._wake_thread()
+            self._is_hungry = len(taken) < limit
+            if self.is_in_background:
+                self._room = max(0, limit - len(taken) - len(self._arrived))
+                if self._room and not had_room:
+                    self._wake_thread()
+            return taken
+
+    def take_refused(self) -> list[Delivery]:
+        """Return the deliveries whose outcomes were refused since the last call."""
+        with self._changed:
+            refused, self._refused = self._refused, []
+        return refused
+
+    def begin_closing(self) -> None:
+        """Tell the thread to record the outcomes, requeue the other jobs, and end."""
+        with self._changed:
+            self.is_closing = True
+            self._wake_thread()
+            self._changed.notify_all()
+
+    def lost(self) -> Sequence[Delivery]:
+        """Return the taken deliveries that the server has requeued, or all of them once the lease has run out."""
+        is_cut_off = time.monotonic() >= self.lease_end
+        return self._among_taken(self._taken if is_cut_off else self._lost)
+
+    def cancelled(self) -> Sequence[Delivery]:
+        """Return the taken deliveries that have a cancel request."""
+        return self._among_taken(self._cancelled)
+
+    # For the thread
+
+    @property
+    def room(self) -> int:
+        """How many jobs the thread may claim."""
+        return 0 if self.is_closing else self._room
+
+    def collect(self, unfinished: Requests) -> Requests:
+        """Return the new requests, after those that a failed turn has left."""
+        with self._changed:
+            if self._is_thread_woken:
+                self._is_thread_woken = False
+                self.for_thread.clear()
+            new, self._requests = self._requests, Requests(number=self._requests.number)
+        new.notes[:0], new.outcomes[:0] = unfinished.notes, unfinished.outcomes
+        new.polls_scheduler |= unfinished.polls_scheduler
+        return new
+
+    def put(self, deliveries: Sequence[Delivery]) -> None:
+        """Pass on the result of a claim."""
+        with self._changed:
+            self._arrived += deliveries
+            self._room = max(0, self._room - len(deliveries)) if self.is_in_background else 0
+            if deliveries:
+                self._wake_owner()
+
+    def refuse(self, deliveries: Sequence[Delivery]) -> None:
+        """Report outcomes that were not recorded."""
+        with self._changed:
+            self._refused += deliveries
+            self._wake_owner()
+
+    def answer(self, number: int, cancelled: frozenset[Receipt], *, may_have_work: bool) -> None:
+        """End a turn. If a claim may find work, an owner that must ask for claims is woken."""
+        with self._changed:
+            if cancelled - self._cancelled or (may_have_work and self._is_hungry and not self.is_in_background):
+                self._wake_owner()
+            self._cancelled = cancelled
+            if number > self._answered:
+                self._answered = number
+                self._changed.notify_all()
+
+    def renew(self, lease_end: float) -> None:
+        """Record a heartbeat. After a lease that had run out, the owner has its deliveries again."""
+        with self._changed:
+            if time.monotonic() >= self.lease_end:
+                self._wake_owner()
+            self.lease_end = lease_end
+
+    def keep_only(self, held: Collection[Receipt]) -> None:
+        """Mark the taken deliveries that the server does not hold as lost, and drop such arrivals."""
+        with self._changed:
+            self._arrived = [each for each in self._arrived if each.receipt in held]
+            if lost := self._taken.keys() - held:
+                self._wake_owner()
+            self._lost = lost
+
+    def sleep(self, seconds: float) -> None:
+        """Pause after a failure. The start of closing ends the pause."""
+        with self._changed:
+            self._changed.wait(seconds)
+
+    def fail(self, error: Exception, *, has_stopped: bool = False) -> None:
+        """Make the owner's next `take` raise an error, or every one if the thread has stopped."""
+        with self._changed:
+            self._error, self._has_stopped, self._room = error, has_stopped, 0
+            self._wake_owner()
+            self._changed.notify_all()
+
+    # For both
+
+    def close(self) -> None:
+        """Close the descriptors, once the owner and the thread have both called this."""
+        with self._changed:
+            self._users -= 1
+            if not self._users:
+                self.for_owner.close()
+                self.for_thread.close()
+
+    def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
+        if not receipts:
+            return ()
+        with self._changed:
+            return tuple(self._taken[receipt] for receipt in receipts if receipt in self._taken)
+
+    def _wake_owner(self) -> None:
+        if not self._is_owner_woken:
+            self._is_owner_woken = True
+            self.for_owner.wake()
+
+    def _wake_thread(self) -> None:
+        if not self._is_thread_woken:
+            self._is_thread_woken = True
+            self.for_thread.wake()

@@ -1,0 +1,139 @@
+"""One connection of a worker, with its lease, its wake-ups and its upkeep. A new connection needs a new session."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Sequence
+
+from dibs.brokers.postgres import errors, liveness, wakeups
+from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.liveness import Identity, Membership
+from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.transitions import transaction
+from dibs.brokers.sql.workers import Worker, receipts_of
+from dibs.brokers.tables import history
+from dibs.brokers.tables.history import Begun
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.message import Delivery
+
+#: The SQLSTATE with which a claim refuses a worker that has no row.
+_NO_WORKER = "P0002"
+
+# Served by dibs_running: one worker's receipts are a range.
+_HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
+# Served by dibs_ready and dibs_delayed.
+_DEPTH = """
+SELECT (SELECT count(*) FROM dibs_states WHERE state = 0 AND queue = ?1)
+       + (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1)
+"""
+
+
+class PostgresWorkerSession(PostgresSession, WorkerSession):
+    """See `WorkerSession`. It always counts as idle, because a notification reaches every listener.
+
+    Args:
+        queues: the names, with the namespace.
+        earlier: see `Membership`.
+    """
+
+    def __init__(self, database: Database, queues: Sequence[str], earlier: Identity | None) -> None:
+        connection = database.connect()
+        # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
+        connection.timeout = max(connection.timeout, liveness.LEASE)
+        try:
+            super().__init__(database, connection)
+            self.membership = Membership(database, self, queues, earlier)
+            if earlier is None:
+                self.membership.recover_earlier_deaths()
+        except BaseException:
+            connection.close()
+            raise
+        self._payloads = {wakeups.WORK + queue for queue in queues}
+        self._uncounted: set[Begun] = set()
+        self.id = self.membership.identity.id
+        self.is_open = True
+
+    def fileno(self) -> int:
+        """Return the socket."""
+        return self._connection.fileno()
+
+    def timeout(self) -> float:
+        """Return infinity: the consumer's thread follows `Membership.timeout`."""
+        return math.inf
+
+    def read_news(self) -> bool:
+        """Consume the notifications. True: one of the worker's queues has work."""
+        if not (payloads := {payload for _, payload in self._connection.notifications()}):
+            return False
+        if wakeups.JOINED in payloads:
+            self.membership.expect_peer()
+        self.membership.has_cancels |= wakeups.CANCEL in payloads
+        return not payloads.isdisjoint(self._payloads)
+
+    def tend(self) -> bool:
+        """Tell whether to look for cancel requests. The consumer's thread calls `Membership.tend`."""
+        has_cancels, self.membership.has_cancels = self.membership.has_cancels, False
+        return has_cancels
+
+    def set_idle(self, *, is_idle: bool) -> None:
+        """Do nothing."""
+
+    def is_idle(self) -> bool:
+        """Return True."""
+        return True
+
+    def is_alive(self, worker: Worker) -> bool:  # noqa: ARG002
+        """Return True. This worker removes the dead, and after a restart of the server the others need time."""
+        return True
+
+    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
+        """See `WorkerSession.claim`."""
+        try:
+            return write(limit, False)
+        except errors.Refused as error:
+            if error.sqlstate != _NO_WORKER:
+                raise
+            self._connection.close()
+            raise errors.lost(self._database.location, "the server took this worker for dead") from error
+
+    def requeue_strays(self, known: Collection[Receipt]) -> set[Receipt]:
+        """Requeue the jobs that this worker holds without knowing it. Return those of `known` that it holds."""
+        with self.read():
+            held = set(self._connection.execute(_HELD, receipts_of(self.id)))
+        if strays := held.difference(known):
+            with transaction(self) as changing:
+                changing.requeue_strays(strays)
+        return held - strays
+
+    def count_depths(self, minutes: Collection[Begun]) -> None:
+        """Leave the count to `repair`, so that a fault in it cannot fail a settle."""
+        self._uncounted.update(minutes)
+
+    def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
+        """Count the waiting jobs for the statistics, also in the queues in which no job ends."""
+        if not self._uncounted:
+            return
+        begun, self._uncounted = self._uncounted, set()
+        minute = max(each.minute for each in begun)
+        with self.read():
+            wanted = begun | {Begun(minute, queue) for queue in history.uncounted(self._connection, minute)}
+            counts = {each: self._connection.execute(_DEPTH, (each.queue,)) for each in sorted(wanted)}
+            depths = {
+                each: depth for each, count in counts.items() if (depth := count.fetchone()[0]) or each in begun
+            }
+        with self.write():
+            history.set_depths(self._connection, depths)
+
+    def publish_status(self, status: WorkerInfo) -> None:
+        """See `WorkerSession.publish_status`."""
+        self.membership.publish(status)
+
+    def close(self) -> None:
+        """See `WorkerSession.close`. After an error, a new session can try again."""
+        self.is_open = False
+        try:
+            self.membership.leave()
+        finally:
+            self._connection.close()
