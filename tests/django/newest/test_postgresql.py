@@ -1,14 +1,7 @@
 """A worker's connections, as a real PostgreSQL sees them."""
 
-import os
-import shutil
-import signal
-import subprocess
-import tempfile
 from contextlib import closing
-from pathlib import Path
 
-import psycopg
 import pytest
 from shop import tasks
 
@@ -18,33 +11,20 @@ from tests.support.waiting import TIMEOUT, until
 PID = "SELECT pg_backend_pid()"
 
 
-@pytest.fixture(scope="module")
-def server():
-    """A connection to a private server, which listens only on a socket in its directory."""
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
-    assert programs, "There is no PostgreSQL. tools/setup system installs it."
-    with tempfile.TemporaryDirectory() as folder:
-        options = {"cwd": folder}
-        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-            options["user"] = "nobody"
-            shutil.chown(folder, "nobody")
-        flags = ["--no-sync", "--no-locale", "-E", "UTF8", "-A", "trust", "-U", "shop"]
-        subprocess.run([programs.with_name("initdb"), *flags, "data"], check=True, **options)
-        with subprocess.Popen([programs, "-D", "data", "-F", "-h", "", "-k", folder], **options) as process:
-            try:
-                until(lambda: psycopg.pq.PGconn.ping(f"host={folder}".encode()) == psycopg.pq.Ping.OK)
-                with psycopg.connect(host=folder, user="shop", dbname="postgres", autocommit=True) as connection:
-                    connection.execute("CREATE TABLE shop_order (id serial)")
-                    yield connection
-            finally:
-                process.send_signal(signal.SIGINT)
+@pytest.fixture
+def server(postgres_world):
+    """A connection to the project's database."""
+    with postgres_world.connect() as connection:
+        connection.execute("CREATE TABLE shop_order (id serial)")
+        yield connection
 
 
 @pytest.fixture
 def run(server, project):
     """Point the project at the server, and return a function that has its worker run calls."""
-    database = {"ENGINE": "django.db.backends.postgresql", "HOST": server.info.host, "USER": "shop"}
-    project.configure(f"database.update({database}, NAME='postgres')\nDEBUG = True")
+    info = server.info
+    database = {"ENGINE": "django.db.backends.postgresql", "HOST": info.host, "PORT": info.port, "USER": info.user}
+    project.configure(f"database.update({database}, NAME={info.dbname!r})\nDEBUG = True")
     with closing(Dibs(f"sqlite:///{project.directory}/dibs.db")) as app:
         app.queue("default")
         yield lambda *calls: [job.result(TIMEOUT) for job in app.enqueue_many(calls)]
@@ -52,6 +32,7 @@ def run(server, project):
 
 def others(server):
     query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    query += " AND datname = current_database()"
     return [pid for (pid,) in server.execute(query)]
 
 
