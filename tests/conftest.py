@@ -20,7 +20,7 @@ from tests.support.worlds import MemoryWorld, World
 from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytest_plugins = ["tests.support.selection"]
+pytest_plugins = ["tests.support.crashes", "tests.support.selection"]
 
 # Every run tries the same examples, and a busy machine is not a failure.
 settings.register_profile("dibs", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
