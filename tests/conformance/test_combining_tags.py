@@ -121,7 +121,7 @@ def test_replay(app, work, seen):
     assert seen == [(TAGS, HEADERS)] * 2
 
 
-@pytest.mark.parametrize("world", ["sqlite", "rabbitmq"], indirect=True)
+@pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 @pytest.mark.parametrize("is_source", [True, False])
 def test_move(app, tmp_path, is_source):
     with closing(Dibs(f"sqlite:///{tmp_path}/other.db")) as other:

@@ -21,7 +21,7 @@ from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F4
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process
 
-on_each_engine = on("memory", "sqlite")
+on_each_engine = on("memory", "sqlite", "postgres")
 DEATH = Dead("failed", "boom")
 LIMITED = Keys(limit="api", by="0" * 32, running=9)
 
@@ -196,7 +196,7 @@ def test_each_way_to_end_gives_exactly_one_event(scene, way):
     scene.consumer.close()
 
 
-@on("sqlite")
+@on("sqlite", "postgres")
 def test_the_recovery_from_a_dead_worker_ends_only_its_cancelled_job(scene):
     cancelled, other = job("a", keep=0), job("a")
     scene.broker.send([cancelled, other])
@@ -270,7 +270,7 @@ def test_a_cancelled_tick_that_is_not_kept_is_recorded_as_cancelled(stage, is_pr
     assert history(app) == ["00:01 cancelled", "00:02 waiting"]
 
 
-@on("sqlite")
+@on("sqlite", "postgres")
 def test_a_tick_that_ends_in_a_recovery_is_recorded_in_its_own_namespace(stage):
     first, second = (
         stage.app(stage.world.open(namespace=namespace), schedule=Every(minutes=1), keep=0)

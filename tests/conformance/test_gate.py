@@ -18,7 +18,7 @@ from tests.support.waiting import job as message
 
 HOUR = 3600
 PAST = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
-shared = pytest.mark.parametrize("world", ["sqlite", "rabbitmq"], indirect=True)
+shared = pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 
 
 @pytest.fixture

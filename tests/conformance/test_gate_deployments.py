@@ -64,7 +64,15 @@ def test_jobs_keep_their_unique_key_when_their_limit_is_removed(shop):
 # On RabbitMQ, a requeued job with the higher number can start ahead of a job that still has the lower one.
 @pytest.mark.parametrize(
     ("world", "name"),
-    [("memory", "api"), ("sqlite", "api"), ("memory", "renamed"), ("sqlite", "renamed"), ("rabbitmq", "renamed")],
+    [
+        ("memory", "api"),
+        ("sqlite", "api"),
+        ("postgres", "api"),
+        ("memory", "renamed"),
+        ("sqlite", "renamed"),
+        ("postgres", "renamed"),
+        ("rabbitmq", "renamed"),
+    ],
     indirect=["world"],
 )
 def test_jobs_get_the_limit_of_a_task_that_was_loaded_without_declaring_it(shop, name):

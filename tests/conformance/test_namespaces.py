@@ -9,7 +9,7 @@ from dibs.model.message import new_id
 from tests.conformance.asking import drain_until
 from tests.support.waiting import until
 
-on_sqlite = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
+on_databases = pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 
 
 def fail(order):
@@ -51,7 +51,7 @@ def test_a_namespace_leaves_the_dead_letters_of_a_longer_one_alone(open_app):
     assert [letter.id for letter in inner.control.dead()] == [theirs.id]
 
 
-@on_sqlite
+@on_databases
 def test_an_app_without_a_namespace_reads_nothing_of_a_namespace(open_app):
     shop, billing = open_app("", "default"), open_app("billing", "default", unique="order")
     ours, theirs = bury(shop), bury(billing)
@@ -74,7 +74,7 @@ def test_an_app_without_a_namespace_reads_nothing_of_a_namespace(open_app):
         shop.job(theirs.id).result(timeout=30)
 
 
-@on_sqlite
+@on_databases
 def test_an_app_without_a_namespace_changes_nothing_of_a_namespace(open_app):
     shop, billing = open_app("", "default"), open_app("billing", "default")
     dead, waiting = bury(billing), enqueue(billing, id="order-7")
@@ -84,7 +84,7 @@ def test_an_app_without_a_namespace_changes_nothing_of_a_namespace(open_app):
     assert (dead.status(), waiting.status()) == ("dead", "ready")
 
 
-@on_sqlite
+@on_databases
 def test_a_queue_that_a_call_names_is_reached(open_app):
     shop, dead = open_app(), bury(open_app("billing", "default"))
 
@@ -93,7 +93,7 @@ def test_a_queue_that_a_call_names_is_reached(open_app):
     assert shop.control.drop(queue="billing.default", all=True) == 1
 
 
-@on_sqlite
+@on_databases
 @pytest.mark.parametrize("namespace", ["", "shop"])
 def test_a_queue_with_a_dot_stays_with_the_app_that_declared_it(open_app, namespace):
     dead = bury(open_app(namespace, "mail.high"))

@@ -250,7 +250,7 @@ def test_a_clock_that_jumps_either_way_repeats_no_tick_and_silences_no_schedule(
     assert sorted(stage.drain(app, 4)) == [f"note@{time}:00Z" for time in times]
 
 
-@on("sqlite", "rabbitmq")
+@on("sqlite", "postgres", "rabbitmq")
 def test_two_namespaces_have_their_own_schedules_of_one_name(stage):
     base = getattr(stage.world, "namespace", "shop")
     first, second = (stage.app(stage.world.open(namespace=base + end), schedule=MINUTELY) for end in ("", "2"))
@@ -316,7 +316,7 @@ def test_an_expired_tick_is_a_dead_letter_and_keeps_its_time_in_a_replay(stage):
     until(lambda: history(app) == ["01:00 done"] and app.schedules.get("note").error is None)
 
 
-@on("sqlite", "rabbitmq")
+@on("sqlite", "postgres", "rabbitmq")
 def test_a_move_carries_schedules_pauses_and_last_ticks_there_and_back(stage, tmp_path):
 
     def move(origin, target):

@@ -52,6 +52,6 @@ def test_one_trace_holds_the_hand_over_and_every_run(shared_world: World, tmp_pa
     assert [first["dibs.job.attempt"], second["dibs.job.attempt"]] == [1, 2]
     assert (sent["kind"], first["kind"]) == ("PRODUCER", "CONSUMER")
     assert passed_on["messaging.message.id"] == job.id
-    assert passed_on["messaging.system"] == ("dibs" if shared_world.name == "sqlite" else "rabbitmq")
+    assert passed_on["messaging.system"] == ("rabbitmq" if shared_world.name == "rabbitmq" else "dibs")
     assert ("server.port" in passed_on) == (shared_world.name != "sqlite")
     assert [span["parent"] for span in spans if span["name"] == "inside"] == [first["id"], second["id"]]

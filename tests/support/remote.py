@@ -20,6 +20,7 @@ from tests.support.waiting import TIMEOUT, receive
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload(
     [
+        "dibs.brokers.postgres.engine",
         "dibs.brokers.rabbitmq",
         "dibs.brokers.sql.broker",
         "dibs.brokers.sqlite.engine",
