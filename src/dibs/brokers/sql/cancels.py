@@ -6,21 +6,20 @@ A transition that requeues such a job cancels it in the same transaction, so the
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from dibs.brokers.contract import CancelAnswer
 from dibs.brokers.sql.rows import DEAD, RUNNING
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.workers import receipts_of
 from dibs.brokers.tables.connection import Connection
-from dibs.model.message import now_ms
 
 # Served by the index of the ids.
 _FIND = """
-SELECT id, state, ifnull(receipt, 0) FROM dibs_jobs
+SELECT id, state, coalesce(receipt, 0) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
-_REQUEST = "INSERT OR IGNORE INTO dibs_cancels (job, asked) VALUES (?, ?)"
+_REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _REQUESTED = "SELECT job FROM dibs_cancels"
 # Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
 _UNINDEX = """
@@ -34,16 +33,16 @@ WHERE id IN (SELECT job FROM dibs_cancels) AND +state = 2 AND +receipt BETWEEN ?
 
 
 def request(
-    connection: Connection, jobs: Mapping[str, str], *, prefix: str
+    connection: Connection, jobs: Mapping[str, str], locked: Collection[str], *, prefix: str, now: int
 ) -> tuple[dict[str, CancelAnswer], list[int]]:
     """Store requests for the jobs that have not ended. Return the answers, and the receipts of the running jobs.
 
-    `jobs` maps each id that the caller gave to the id of its job, which differs for a merged call.
+    `jobs` maps each id that the caller gave to the id of its job, which differs for a merged call. The jobs that
+    are not `locked` count as unknown.
     """
-    now = now_ms()
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
-    for job_id, state, receipt in connection.execute(_FIND, (json.dumps(list(answers)), prefix)).fetchall():
+    for job_id, state, receipt in connection.execute(_FIND, (json.dumps(list(locked)), prefix)).fetchall():
         if state >= DEAD:
             answers[job_id] = "over"
             continue

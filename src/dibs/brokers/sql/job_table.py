@@ -21,10 +21,12 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.tables import history, pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import DUE, PARKED
 from dibs.brokers.tables.schema import insert_into
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
+from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message, now_ms
 
 #: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready.
@@ -189,6 +191,26 @@ class JobTable:
     #: What the driver raises for the values of one row. The transaction can continue after it.
     faults: tuple[type[Exception], ...] = ()
 
+    @property
+    def skew(self) -> int:
+        """The database's time minus this machine's, in ms. Stored times are the database's."""
+        return 0
+
+    def now(self) -> int:
+        """Return the time with which stored times are compared."""
+        return now_ms() + self.skew
+
+    def lock(self, connection: Connection, keys: Iterable[str]) -> None:
+        """Wait for the other transactions that have locked one of these keys, and keep them out until the commit."""
+
+    def try_lock(self, connection: Connection, key: str) -> bool:  # noqa: ARG002
+        """Do as `lock`, or return False instead of waiting."""
+        return True
+
+    def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:  # noqa: ARG002
+        """Keep other transactions from changing these jobs until the commit. The result may omit unknown ids."""
+        return ids
+
     def is_duplicate(self, fault: Exception) -> bool:
         """Tell whether one of `faults` means that a job's id is taken."""
         raise NotImplementedError
@@ -256,9 +278,9 @@ class JobTable:
         """Set the start of a running job's next run."""
         connection.execute(_RESTART, (started, *receipt))
 
-    def is_held(self, connection: Connection, receipt: Receipt) -> bool:
-        """Tell whether a job still runs under this receipt."""
-        return connection.execute(_HELD, receipt).fetchone() is not None
+    def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
+        """Return those of these receipts under which a job still runs."""
+        return {receipt for receipt in receipts if connection.execute(_HELD, receipt).fetchone()}
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
         """Take all jobs of a settlement out of the running state. False: one was not held, so nothing changed."""
@@ -281,6 +303,10 @@ class JobTable:
             connection.execute("ROLLBACK TO settle")
         connection.execute("RELEASE settle")
         return found >= settlement.count
+
+    def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
+        """Complete the statistics of a settlement. Return the minutes whose waiting jobs must still be counted."""
+        return history.add(connection, sums)
 
     def drop_large_bodies(self, connection: Connection, ids: Iterable[str]) -> None:
         """Delete the separate bodies of jobs that are not private."""
@@ -318,7 +344,7 @@ class JobTable:
         return [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
 
     def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
-        """Make these jobs look as if they ran, and return them in any order."""
+        """Make these jobs look as if they ran, and return them in any order. It may skip busy ones."""
         return list(starmap(rows.MovingRow, connection.execute(_HOLD_FOR_MOVE, (mark, json.dumps(seqs))).fetchall()))
 
     def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:
@@ -328,6 +354,18 @@ class JobTable:
     def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
         """Delete those of these jobs that are held for a move."""
         return list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
+
+    def has_forgettable(self, connection: Connection) -> bool:
+        """Tell whether `prune` would delete a job."""
+        return pruning.has_forgettable(connection, now_ms())
+
+    def prune(self, connection: Connection, most: int) -> int:
+        """Delete at most `most` jobs whose `keep` has passed, with all their rows. Return their number."""
+        return pruning.prune(connection, now_ms(), most)
+
+    def forget(self, connection: Connection, ids: Collection[str]) -> None:
+        """Delete the runs, notes, tags, merged calls and bodies of these deleted jobs."""
+        pruning.forget(connection, ids)
 
 
 def plain_values(index: int) -> str:

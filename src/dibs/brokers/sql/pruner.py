@@ -1,4 +1,4 @@
-"""Paces the deletion of finished jobs whose `keep` has passed. `dibs.brokers.tables.pruning` has the statements."""
+"""Paces the deletion of finished jobs whose `keep` has passed."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import math
 import time
 
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.tables import pruning
-from dibs.model.message import now_ms
+from dibs.brokers.sql.transitions import Transaction
 
 #: The jobs that one transaction deletes, which takes a few ms, and the seconds between two.
 _AT_ONCE, _EVERY = 500, 1.0
@@ -38,7 +37,7 @@ class Pruner:
         self._next_pruning = now + _EVERY
         self.settled = 0
         with self._session.read():
-            self._is_behind = pruning.has_forgettable(self._session.connection, now_ms())
+            self._is_behind = self._session.jobs.has_forgettable(self._session.connection)
         if self._is_behind:
             self._is_behind = self._session.deleting(self._delete, _AT_ONCE)
             if self._is_behind and is_idle:
@@ -46,4 +45,4 @@ class Pruner:
 
     def _delete(self, most: int) -> bool:
         with self._session.write(size=most * 256):
-            return pruning.prune(self._session.connection, now_ms(), most) == most
+            return Transaction(self._session.connection, self._session.jobs).prune(most) == most

@@ -5,7 +5,8 @@ This is the only module that lists a message's columns. Statements take their li
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
 from typing import Any
@@ -15,7 +16,7 @@ from msgspec.structs import astuple, replace
 
 from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
 from dibs.brokers.tables.schema import select_list
-from dibs.errors import MessageTooLarge
+from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
 from dibs.model.limits import HEADER_DEPTH
@@ -146,6 +147,13 @@ class NewJobs:
     def ids(self) -> list[str]:
         """The jobs' ids, in order."""
         return [message.id for message in self.messages]
+
+    def refuse_ids(self, taken: Collection[str], location: str) -> JobExists:
+        """Return the error for the ids that other jobs have, and for those that these jobs repeat."""
+        names = sorted({*taken, *(job_id for job_id, count in Counter(self.ids).items() if count > 1)})
+        listed = ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
+        how = "already in use" if taken else "given twice in one call"
+        return JobExists(f"Job ids {how} in {location}: {listed}. Nothing was stored.", ids=names)
 
 
 def columns(row: type[MessageRow], **expressions: str) -> str:

@@ -7,12 +7,15 @@ from collections.abc import Sequence
 from typing import Any, assert_never
 
 import msgspec
+from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.ledger.tally import MinuteSums
+from dibs.model.headers import SCHEDULE
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
 
@@ -33,13 +36,27 @@ class FinishedRow(msgspec.Struct, gc=False):
     receipt: int
 
 
-class Settlement:
-    """One batch of outcomes, sorted by what must be written."""
+def is_plain(outcomes: Settled) -> bool:
+    """Tell whether `Transaction.settle` has nothing to do for these outcomes but one `JobTable.settle`."""
+    for delivery, outcome in outcomes:
+        message = delivery.message
+        if not isinstance(outcome, Done) or (outcome.run is not None and outcome.run.log):
+            return False
+        if message.keep <= 0 or message.is_private or len(message.body) > BODY_BYTES:
+            return False
+        if message.headers and (KEYS in message.headers or SCHEDULE in message.headers):
+            return False
+    return True
 
-    def __init__(self, outcomes: Settled, *, prefix: str, worker: str) -> None:
+
+class Settlement:
+    """One batch of outcomes, sorted by what must be written. See `JobTable.skew` for `skew`."""
+
+    def __init__(self, outcomes: Settled, *, prefix: str, worker: str, skew: int = 0) -> None:
         self._prefix = prefix
-        self._worker = worker
-        self._now = now_ms()
+        self.worker = worker
+        self._skew = skew
+        self._now = now_ms() + skew
         self.count = len(outcomes)
         # For `JobTable.settle`. Each delivery is in exactly one of these five.
         self.finished: list[FinishedRow] = []
@@ -67,8 +84,12 @@ class Settlement:
         self.logs: list[tuple[str, Sequence[str]]] = []
         #: A private job is done or cancelled.
         self.has_private = False
+        #: `JobTable.settle` clears this if it has resolved the cancel requests for these jobs.
+        self.may_have_cancels = True
         self.sums = MinuteSums()
         self.sums.add_all(outcomes, prefix=prefix, now=self._now)
+        if skew:
+            outcomes = [(delivery, _shift(outcome, skew)) for delivery, outcome in outcomes]
         finish, end = self.finished.append, self.ended.append
         for delivery, outcome in outcomes:
             # A shortcut for the most common case.
@@ -140,16 +161,16 @@ class Settlement:
     def _retry(self, delivery: Delivery, delay: float, message: Message, run: Run | None) -> None:
         self.removed.append(delivery.receipt)
         row = rows.to_row(message, self._prefix)
-        row.due = self._now + math.ceil(delay * 1000) if delay > 0 else message.due
+        row.due = self._now - self._skew + math.ceil(delay * 1000) if delay > 0 else message.due
         row.state = rows.DELAYED if delay > 0 else rows.READY
         self.retries.append((message, row))
         if message.headers and message.tags != delivery.message.tags:
             self.retagged.append(message)
         if run is None:
             return
-        row.started, row.worker = run.started, self._worker
+        row.started, row.worker = run.started, self.worker
         attempt, error = delivery.message.attempt, None if message.is_private else message.error
-        self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self._worker, "retry", error))
+        self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self.worker, "retry", error))
 
     def _keep_log(self, delivery: Delivery, run: Run | None) -> None:
         if run is not None and run.log:
@@ -157,4 +178,10 @@ class Settlement:
 
     def _times(self, run: Run | None) -> tuple[int | None, int, str]:
         """Return the start, which is None if nothing ran, the end, and the worker."""
-        return (None, self._now, self._worker) if run is None else (run.started, run.ended, self._worker)
+        return (None, self._now, self.worker) if run is None else (run.started, run.ended, self.worker)
+
+
+def _shift(outcome: Outcome, ms: int) -> Outcome:
+    if isinstance(outcome, Released) or (run := outcome.run) is None:
+        return outcome
+    return replace(outcome, run=replace(run, started=run.started + ms, ended=run.ended + ms))

@@ -11,7 +11,6 @@ jobs, which have no consequence but a wake-up.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
@@ -26,7 +25,7 @@ from dibs.brokers.sql.job_table import JobTable, Place, Removed
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import history, pruning, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.errors import DibsError, JobExists, UsageError
+from dibs.errors import DibsError, UsageError
 from dibs.ledger.job_info import Note
 from dibs.model.keys import KEYS
 from dibs.model.merging import Merges
@@ -34,7 +33,7 @@ from dibs.model.message import Delivery, Message
 from dibs.model.selection import visible_tags
 from dibs.outcome import DeadLetter
 
-_ADD_QUEUE = "INSERT OR IGNORE INTO dibs_queues (name) VALUES (?)"
+_ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
 
 class Recorded(NamedTuple):
@@ -88,7 +87,7 @@ class Transaction:
 
     def add_queues(self, queues: Iterable[str]) -> None:
         """Create the missing queues."""
-        if names := [(name,) for name in queues]:
+        if names := [(name,) for name in sorted(queues)]:  # concurrent writers must agree on an order
             self._connection.executemany(_ADD_QUEUE, names)
 
     def enqueue(self, sends: Sequence[rows.NewJobs]) -> None:
@@ -125,11 +124,7 @@ class Transaction:
         """Return the error for a send that the database refused. Its inserts must be rolled back."""
         error: DibsError
         if self._jobs.is_duplicate(fault):
-            taken = self._jobs.find_taken(self._connection, send.ids)
-            names = sorted(taken | {job_id for job_id, count in Counter(send.ids).items() if count > 1})
-            listed = ", ".join(names[:5]) + (f" and {len(names) - 5} more" if len(names) > 5 else "")
-            how = "already in use" if taken else "given twice in one call"
-            error = JobExists(f"Job ids {how} in {location}: {listed}. Nothing was stored.", ids=names)
+            error = send.refuse_ids(self._jobs.find_taken(self._connection, send.ids), location)
         else:
             error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
         error.__cause__ = fault
@@ -147,6 +142,14 @@ class Transaction:
             rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
         )
         self._insert([message], [row], may_merge=False)
+
+    def insert_arrivals(self, arrivals: Sequence[tuple[Message, DeadLetter | None]]) -> None:
+        """Insert jobs and dead letters from another broker. Their queues must exist. Can raise `JobTable.faults`."""
+        new = [
+            rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
+            for message, letter in arrivals
+        ]
+        self._insert([message for message, _ in arrivals], new, may_merge=False)
 
     def promote(self, queue: str, limit: int) -> None:
         """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
@@ -183,10 +186,10 @@ class Transaction:
         """Record outcomes. A job that would run again is cancelled instead if that was requested."""
         connection = self._connection
         lost: list[Delivery] = []
-        settlement = Settlement(outcomes, prefix=self._prefix, worker=worker)
+        settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if not self._jobs.settle(connection, settlement):
             outcomes, lost = self._split_lost(outcomes)
-            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker)
+            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
         if settlement.retries:
             self._jobs.insert(connection, [row for _, row in settlement.retries])
@@ -197,13 +200,14 @@ class Transaction:
             new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
             self.add_queues({row.queue for row in new})
             self._insert(settlement.follow_ups, new, may_merge=False)
-        uncounted = history.add(connection, settlement.sums)
+        uncounted = self._jobs.tally(connection, settlement.sums)
         if settlement.runs:
             runs.add(connection, settlement.runs)
         if settlement.logs:
             runs.store_logs(connection, settlement.logs)
         self._end(settlement.ended, deleted=settlement.forgotten)
-        self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
+        if settlement.may_have_cancels:
+            self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
         freed = len([each for each, _ in outcomes if KEYS in each.message.headers])
         # A job has up to two keys, and this worker may be idle too.
         blocked = self.wake_blocked(2 * freed + 1) if freed else []
@@ -217,7 +221,7 @@ class Transaction:
 
     def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
         """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
-        runs.add_lost(self._connection, worker, most)
+        runs.add_lost(self._connection, worker, most, self._jobs.now())
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
         return Departure(count, count < most and workers.remove(self._connection, worker.id))
 
@@ -227,7 +231,8 @@ class Transaction:
 
     def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
         """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`."""
-        answers, receipts = cancels.request(self._connection, jobs, prefix=self._prefix)
+        locked = self._jobs.lock_jobs(self._connection, set(jobs.values()))
+        answers, receipts = cancels.request(self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now())
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
         self._cancel_requested()
         return answers
@@ -241,6 +246,7 @@ class Transaction:
 
     def replay(self, queue: str, places: Sequence[Place]) -> int:
         """Put dead letters at the end of their queue, at attempt 1. Return their number."""
+        self._jobs.lock_jobs(self._connection, [job_id for _, job_id in places])
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
         pruning.forget_notes(self._connection, ids)
@@ -253,11 +259,15 @@ class Transaction:
         self._end([], deleted=ids)
         return len(ids)
 
+    def prune(self, most: int) -> int:
+        """Delete at most `most` finished jobs whose `keep` has passed, and return their number."""
+        return self._jobs.prune(self._connection, most)
+
     def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
         """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
-        parking.unindex(self._connection, seqs)
         held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
-        return [held[seq] for seq in seqs]
+        parking.unindex(self._connection, list(held))
+        return [held[seq] for seq in seqs if seq in held]
 
     def return_from_move(self, seqs: Collection[int]) -> None:
         """Put jobs that were not moved back into their earlier state."""
@@ -322,13 +332,14 @@ class Transaction:
 
     def _split_lost(self, outcomes: Settled) -> tuple[Settled, list[Delivery]]:
         """Return the outcomes of held deliveries, and the lost deliveries. A second outcome counts as lost."""
-        held, lost, seen = [], [], set()
+        held, lost = [], []
+        receipts = self._jobs.find_held(self._connection, {delivery.receipt for delivery, _ in outcomes})
         for delivery, outcome in outcomes:
-            if delivery.receipt in seen or not self._jobs.is_held(self._connection, delivery.receipt):
-                lost.append(delivery)
-            else:
+            if delivery.receipt in receipts:
                 held.append((delivery, outcome))
-                seen.add(delivery.receipt)
+                receipts.remove(delivery.receipt)
+            else:
+                lost.append(delivery)
         return held, lost
 
     def _apply_cancels(self, ids: Iterable[str]) -> set[str]:
@@ -352,7 +363,7 @@ class Transaction:
             end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
         if deleted:
-            pruning.forget(self._connection, deleted)
+            self._jobs.forget(self._connection, deleted)
 
 
 def _events(jobs: Iterable[Removed], status: EndStatus) -> list[JobEnded]:

@@ -36,13 +36,15 @@ CREATE TABLE dibs_states (
     queue       text COLLATE "C" NOT NULL,
     worker      text,                           -- host:pid, of the last run
     reason      text,                           -- the dead only
-    death_error text                            -- the dead only
+    death_error text,                           -- the dead only
+    keys        text,                           -- these two of a unique or limited job; see gate.sql
+    unique_key  text COLLATE "C"
 ) WITH (
     vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
     autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
 );
 CREATE INDEX dibs_ready ON dibs_states (queue, lane DESC, xid, seq) WHERE state = 0;
-CREATE INDEX dibs_delayed ON dibs_states (queue, due) WHERE state = 1;
+CREATE INDEX dibs_delayed ON dibs_states (queue, due, seq) WHERE state = 1;
 -- The number is the year 3000, which is added to the `due` of a parked job.
 CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1 AND due < 32503680000000;
 CREATE INDEX dibs_running ON dibs_states (receipt) WHERE state = 2;
@@ -87,9 +89,6 @@ FROM (
            NULL::text, note, result, NULL::smallint, NULL::xid8
     FROM dibs_finished
 ) AS states LEFT JOIN dibs_calls USING (seq);
-
-CREATE FUNCTION dibs_now_1() RETURNS bigint LANGUAGE sql STABLE
-RETURN floor(date_part('epoch', statement_timestamp()) * 1000)::bigint;
 
 CREATE FUNCTION dibs_lane_1(priority integer) RETURNS smallint LANGUAGE sql IMMUTABLE
 RETURN (2 * least(greatest(priority, 0), 9))::smallint;

@@ -1,0 +1,182 @@
+"""New jobs as the one JSON parameter of the server's functions, and the answer of `dibs_enqueue_1`. No I/O.
+
+    check(connection.execute(ENQUEUE, (encode(jobs, skew=0),)).fetchone()[0], jobs, location)
+
+A job is an array of the values `_COLUMNS`. A plain job omits those that have their defaults.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import repeat
+from operator import attrgetter
+from typing import Any, TypeVar
+
+import msgspec
+
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.gate.parking import gated_ids
+from dibs.brokers.tables.queries import PARKED
+from dibs.errors import MessageTooLarge, UsageError
+from dibs.model.selection import visible_tags
+
+ENQUEUE = "SELECT dibs_enqueue_1(?)"
+
+#: The server refuses a `jsonb` value of 256 MiB.
+_MOST_BYTES = 200 * 1024 * 1024
+_COLUMNS = (
+    *rows.OWN,
+    *rows.SHARED,
+    *("state", "due", "expires", "unknown_since", "attempt", "crashes", "suspect", "private", "headers"),
+    *("properties", "error", "started", "ended", "worker", "reason", "death_error"),
+)
+_values = attrgetter(*_COLUMNS)
+_TIMES = ("enqueued", "due", "expires", "unknown_since", "started", "ended")
+
+_Job = tuple[Any, ...]
+_Row = TypeVar("_Row", bound=rows.MessageRow)
+
+
+class _Batch(msgspec.Struct, omit_defaults=True):
+    jobs: Sequence[_Job]
+    #: Sorted ids that another transaction may be inserting in another order.
+    reserved: list[str] = []
+    #: The indexes of the jobs that a worker must still admit to the gate.
+    gated: list[int] = []
+    installation: str | None = None
+    queues: list[str] = []
+    bodies: list[tuple[str, bytes]] = []
+    tags: list[tuple[str, str, bytes]] = []
+    wake: list[str] = []
+
+
+class _Answer(msgspec.Struct):
+    is_elsewhere: bool = False
+    taken: list[str] = []
+
+
+def is_one_statement(jobs: rows.NewJobs) -> bool:
+    """Tell whether `ENQUEUE` does all that `Transaction.enqueue` would do for these jobs."""
+    return jobs.size < _MOST_BYTES // 4 and bool(jobs.plain or not gated_ids(jobs.messages))
+
+
+def encode(
+    jobs: rows.NewJobs,
+    *,
+    skew: int,
+    installation: str | None = None,
+    queues: Collection[str] = (),
+    notify: bool = True,
+) -> str:
+    """Return the parameter of `ENQUEUE`, in ASCII. Unique calls are stored unmerged.
+
+    Args:
+        jobs: to store.
+        skew: the server's time minus this machine's, in ms.
+        installation: the database must have this id.
+        queues: to create if they are missing. That waits for other transactions which create them.
+        notify: wake idle workers.
+
+    Raises:
+        MessageTooLarge: the jobs do not fit into one statement.
+    """
+    if jobs.plain:
+        batch = _to_batch(plain_values(jobs.plain, skew))
+    else:
+        gated = set(gated_ids(jobs.messages))
+        new = [shift(row, skew) for row in jobs.rows]
+        batch = _to_batch([_values(_parked(row) if row.id in gated else row) for row in new])
+        batch.gated = [index for index, row in enumerate(new) if row.id in gated]
+        batch.bodies = [(each.id, each.body) for each in jobs.messages if rows.is_apart(each)]
+        batch.tags = [
+            (each.id, name, text.encode())
+            for each in jobs.messages
+            if each.headers
+            for name, text in visible_tags(each).items()
+        ]
+    batch.installation, batch.queues = installation, sorted(queues)
+    batch.wake = list(jobs.queues) if notify else []
+    if len(text := _to_text(batch)) > _MOST_BYTES:
+        raise MessageTooLarge(
+            f"These {len(jobs.messages)} jobs take {len(text)} bytes; one call in a transaction accepts "
+            f"{_MOST_BYTES}. Nothing was stored. Enqueue them in several calls."
+        )
+    return text
+
+
+def check(answer: str, jobs: rows.NewJobs, location: str) -> None:
+    """Raise the error that an answer of `ENQUEUE` reports."""
+    if answer == "{}":
+        return
+    refusal = msgspec.json.decode(answer, type=_Answer)
+    if refusal.is_elsewhere:
+        raise UsageError(
+            f"The connection leads to another database than {location}, where the app's workers look for jobs. "
+            "Nothing was stored. Pass a connection to that database, or change the app's URL."
+        )
+    raise jobs.refuse_ids(refusal.taken, location)
+
+
+def plain_values(plain: Iterable[rows.Alike], skew: int) -> list[_Job]:
+    """Return the values of plain jobs, with the server's times."""
+    jobs: list[_Job] = []
+    for shared, own in plain:
+        times = [time and time + skew for time in own[1::3]] if skew else own[1::3]
+        jobs += zip(own[0::3], times, own[2::3], *map(repeat, shared), strict=False)
+    return jobs
+
+
+def row_values(new: Iterable[rows.JobRow], skew: int) -> list[_Job]:
+    """Return the values of any jobs, with the server's times."""
+    return [_values(shift(row, skew)) for row in new]
+
+
+def batches(jobs: Sequence[_Job]) -> Iterator[str]:
+    """Yield the parameters of `dibs_insert_1` for these values. Usually one is enough."""
+    if len(text := _to_text(_to_batch(jobs))) <= _MOST_BYTES or len(jobs) == 1:
+        yield text
+        return
+    del text
+    yield from batches(jobs[: len(jobs) // 2])
+    yield from batches(jobs[len(jobs) // 2 :])
+
+
+def shift(row: _Row, ms: int) -> _Row:
+    """Return a row whose times are later by `ms`."""
+    if not ms:
+        return row
+    return msgspec.structs.replace(row, **{name: time + ms for name in _TIMES if (time := getattr(row, name, None))})
+
+
+def _parked(row: rows.JobRow) -> rows.JobRow:
+    return msgspec.structs.replace(row, state=rows.DELAYED, due=PARKED + max(0, min(row.due or 0, PARKED - 1)))
+
+
+def _to_batch(jobs: Sequence[_Job]) -> _Batch:
+    chosen = [job[0] for job in jobs if job[0][13:15] != "-7"]  # the others are UUIDs that dibs made
+    ordered = sorted(chosen)
+    return _Batch(jobs, reserved=[] if chosen == ordered else ordered)
+
+
+def _to_text(batch: _Batch) -> str:
+    try:
+        data = msgspec.json.encode(batch)
+    except UnicodeEncodeError:
+        data = None
+    if data is not None and data.isascii() and b"\\u0000" not in data:
+        return data.decode()
+    return json.dumps(_escape(msgspec.to_builtins(batch)), separators=(",", ":"))
+
+
+def _escape(value: Any) -> Any:
+    """Replace NUL and lone surrogates, which the server refuses, as in any other parameter."""
+    if isinstance(value, str):
+        return (
+            value
+            if value.isascii() and "\0" not in value
+            else value.encode("utf-8", "backslashreplace").decode().replace("\0", "\\x00")
+        )
+    if isinstance(value, dict):
+        return {name: _escape(inner) for name, inner in value.items()}
+    return list(map(_escape, value)) if isinstance(value, list | tuple) else value

@@ -1,0 +1,394 @@
+"""The job table on PostgreSQL, where many transactions write at once. `schema/transitions.sql` has its functions.
+
+A job's row in `dibs_states` decides every race: a statement locks that row first, and checks its state again. A
+statement that makes a job ready or delayed must set `xid`, or workers with a bookmark would pass over the job.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+import zlib
+from collections.abc import Collection, Iterable, Sequence
+from itertools import starmap
+from typing import NamedTuple
+
+from msgspec.structs import astuple
+
+from dibs.brokers.contract import PurgeState
+from dibs.brokers.postgres import enqueueing
+from dibs.brokers.postgres.clock import ServerClock
+from dibs.brokers.postgres.errors import Refused
+from dibs.brokers.sql import rows
+from dibs.brokers.sql.job_table import MOVING, WAITING, JobTable, Place, QueueHead, Removed
+from dibs.brokers.sql.settlement import Receipt, Settlement
+from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
+from dibs.brokers.tables.connection import Connection, Cursor
+from dibs.brokers.tables.history import Begun
+from dibs.ledger.job_info import PRIVATE_NOTE
+from dibs.ledger.tally import MinuteSums
+from dibs.model.message import Message
+
+#: Seconds after which scans start from the beginning once more. They then find what a bookmark cannot: claims that a
+#: crash of the server undid unnoticed, behind a pooler, and jobs that were settled after their `keep` had passed.
+_BOOKMARKS_LAST = 60.0
+#: Pruning looks this many ms back, for jobs that were settled a moment after their end.
+_LATE = 2000
+_EARLIEST = -(2**63)
+_DONE, _CANCELLED, _DELETED = 4, 5, 0
+#: Keys share this many advisory locks, because the server has room for only a few thousand. Lower numbers are in use.
+_LOCKS = range(256, 512)
+
+_LOCK = "SELECT pg_advisory_xact_lock('dibs_meta'::regclass::oid::int, key) FROM unnest(CAST(? AS integer[])) AS key"
+_TRY_LOCK = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, ?)"
+_LOCK_JOBS = "SELECT dibs_lock_jobs_1(?)"
+_TAKEN = "SELECT id FROM dibs_calls WHERE id = ANY(?)"
+_INSERT = "SELECT dibs_insert_or_fail_1(?)"
+# An existing body belongs to the same job, which is being retried.
+_INSERT_BODY = (
+    "INSERT INTO dibs_bodies (job, body) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET body = excluded.body"
+)
+_PEEK = "SELECT queue, has_ready, due, bookmark FROM dibs_peek_1(?, ?)"
+_CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
+_SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+
+# Served by the primary keys.
+_RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
+_HELD = "SELECT seq, receipt FROM dibs_states WHERE seq = ANY(?)"
+_BURY = """
+WITH buried AS (
+    UPDATE dibs_states SET state = 3, receipt = NULL, started = ?1, ended = ?2, worker = ?3, reason = ?4,
+        death_error = ?5
+    WHERE seq = ?7 AND receipt = ?8 RETURNING seq)
+UPDATE dibs_calls SET crashes = ?6 WHERE seq = (SELECT seq FROM buried) AND crashes <> ?6
+"""
+_ERASED = """
+error = CASE WHEN private = 0 THEN error END, headers = CASE WHEN private = 0 THEN headers END,
+properties = nullif(rtrim(properties), '{}'), body = ''
+"""
+_EMPTY = f"UPDATE dibs_calls SET {_ERASED} WHERE seq = ANY(?)"  # noqa: S608 -- of constants
+_DROP_BODIES = "DELETE FROM dibs_bodies WHERE job = ANY(?)"
+
+#: The lane of the jobs that were given back comes before the others of their priority.
+_GIVEN_BACK = "receipt = NULL, lane = dibs_lane_1(priority) | 1, xid = pg_current_xact_id()"
+_ID_AND_QUEUE = "(SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue"
+_REQUEUE = f"""
+UPDATE dibs_states AS job SET state = 0, started = NULL, {_GIVEN_BACK}
+WHERE seq = ANY(?1) AND receipt = (CAST(?2 AS bigint[]))[array_position(?1, seq)] RETURNING {_ID_AND_QUEUE}
+"""  # noqa: S608
+# Served by dibs_running: one worker's receipts are a range.
+_REQUEUE_WORKER = f"""
+UPDATE dibs_states AS job SET state = 0, started = NULL, returns = returns + ?, {_GIVEN_BACK}
+WHERE seq = ANY(ARRAY(
+    SELECT seq FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ? FOR UPDATE))
+RETURNING {_ID_AND_QUEUE}
+"""  # noqa: S608
+
+# All parts of a statement see the tables as they were before it.
+_REMOVED = """
+SELECT seq, id, queue, headers, private, keep, receipt
+FROM gone, LATERAL (SELECT id, headers, private FROM dibs_calls WHERE seq = gone.seq LIMIT 1) AS call
+"""
+_DELETE = f"""
+WITH gone AS (DELETE FROM dibs_states WHERE {{}} RETURNING *),
+calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)))
+{_REMOVED}"""  # noqa: S608
+# The plus sign rules out the indexes of the states.
+_CANCEL = f"""
+WITH gone AS (
+    DELETE FROM dibs_states
+    WHERE seq = ANY(ARRAY(SELECT (SELECT seq FROM dibs_calls WHERE id = job) FROM dibs_cancels)) AND +state < 2
+    RETURNING *),
+kept AS (
+    INSERT INTO dibs_finished (seq, keep, due, ended, priority, returns, state, queue, note)
+    SELECT seq, keep, due, ?, priority, returns, 5, queue,
+           (SELECT CAST(? AS text) FROM dibs_calls WHERE seq = gone.seq AND private = 1)
+    FROM gone WHERE keep > 0),
+emptied AS (
+    UPDATE dibs_calls SET {_ERASED}
+    WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep > 0)) AND private = 1),
+unkept AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep <= 0)))
+{_REMOVED}"""  # noqa: S608
+# Served by dibs_ready and dibs_delayed, in their order.
+_PURGE = {
+    state: [
+        _DELETE.format(f"""seq = ANY(ARRAY(
+            SELECT seq FROM dibs_states WHERE {part} AND queue = :queue
+            ORDER BY {"due" if "due" in part else "lane DESC, xid, seq"} LIMIT :most FOR UPDATE SKIP LOCKED))""")  # noqa: S608
+        for part in parts
+    ]
+    for state, parts in WAITING.items()
+}
+
+# Served by the primary keys. A seq is never used again, so it identifies its job.
+_REPLAY = """
+WITH call AS (
+    UPDATE dibs_calls SET seq = DEFAULT, expires = NULL, attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL,
+        error = NULL
+    WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = 3 FOR UPDATE) RETURNING seq, id)
+UPDATE dibs_states AS job SET seq = call.seq, state = 0, lane = dibs_lane_1(priority), xid = pg_current_xact_id(),
+    returns = 0, due = ?1, started = NULL, ended = NULL, worker = NULL, reason = NULL, death_error = NULL
+FROM call WHERE job.seq = ?2 RETURNING id
+"""
+_DROP = _DELETE.format("seq = ANY(?) AND +state = 3")
+
+_HOLD_FOR_MOVE = f"""
+UPDATE dibs_states SET state = 2, receipt = CAST(? AS bigint) << {rows.STATE_BITS} | state
+WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY(?) AND state <> 2 FOR UPDATE SKIP LOCKED))
+"""  # noqa: S608
+_MOVING = f"""
+SELECT {MOVING} FROM dibs_jobs WHERE seq = ANY(?2) AND receipt >> {rows.STATE_BITS} = ?1
+"""  # noqa: S608
+_IS_MOVING = f"seq = ANY(?) AND receipt < {1 << CLAIM_BITS}"
+_RETURN_FROM_MOVE = f"""
+UPDATE dibs_states AS job SET state = receipt & 3, {_GIVEN_BACK} WHERE {_IS_MOVING} RETURNING {_ID_AND_QUEUE}
+"""  # noqa: S608
+_DELETE_MOVED = _DELETE.format(_IS_MOVING)
+
+# Served by dibs_over, in its order.
+_FORGETTABLE = """
+SELECT 1 FROM dibs_finished WHERE state = ? AND ended + keep >= ? AND ended + keep < ? ORDER BY ended + keep LIMIT 1
+"""
+_PRUNE = "SELECT cardinality(ids), last FROM dibs_prune_1(?, ?, ?, ?)"
+_FORGET = "SELECT dibs_forget_1(?)"
+# Served by dibs_minutes_in_order.
+_MERGE_MINUTE = """
+WITH gone AS (
+    DELETE FROM dibs_minutes WHERE ctid = ANY(ARRAY(
+        SELECT ctid FROM dibs_minutes WHERE minute = ? AND depth IS NULL FOR UPDATE SKIP LOCKED))
+    RETURNING *)
+INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, ran, waits, waited, longest)
+SELECT minute, queue, sum(done), sum(retried), sum(dead), sum(cancelled), sum(runs), sum(ran), sum(waits),
+       sum(waited), max(longest)
+FROM gone GROUP BY minute, queue
+"""
+
+
+class _Claim(NamedTuple):
+    queue: str
+    receipt: int
+    limit: int
+
+
+class PostgresJobTable(JobTable):
+    """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
+
+    faults = (Refused,)
+
+    def __init__(self, clock: ServerClock) -> None:
+        self._clock = clock
+        self._bookmarks: dict[str, str] = {}
+        #: For each state, the time before which no finished job is left to prune.
+        self._pruned = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
+        self._expiry = time.monotonic() + _BOOKMARKS_LAST
+        self._sent: dict[_Claim, Cursor] = {}
+        #: The minute of the last outcomes, and the queues that have had any in it.
+        self._minute = 0
+        self._tallied: set[str] = set()
+
+    @property
+    def skew(self) -> int:
+        """See `JobTable.skew`."""
+        return self._clock.skew
+
+    def lock(self, connection: Connection, keys: Iterable[str]) -> None:
+        """See `JobTable.lock`."""
+        if numbers := set(map(_lock_number, keys)):
+            connection.execute(_LOCK, (sorted(numbers),))
+
+    def try_lock(self, connection: Connection, key: str) -> bool:
+        """See `JobTable.try_lock`."""
+        return bool(connection.execute(_TRY_LOCK, (_lock_number(key),)).fetchone()[0])
+
+    def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
+        """See `JobTable.lock_jobs`."""
+        return set(connection.execute(_LOCK_JOBS, (list(ids),)).fetchone()[0])
+
+    def is_duplicate(self, fault: Exception) -> bool:
+        """See `JobTable.is_duplicate`."""
+        return isinstance(fault, Refused) and fault.sqlstate == "23505"
+
+    def find_taken(self, connection: Connection, ids: Sequence[str]) -> set[str]:
+        """See `JobTable.find_taken`."""
+        return {job_id for (job_id,) in connection.execute(_TAKEN, (ids,))}
+
+    def insert(self, connection: Connection, jobs: Iterable[rows.JobRow]) -> None:
+        """See `JobTable.insert`. A fault is raised when the statement is sent, and aborts the transaction."""
+        connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.row_values(jobs, self.skew))))
+
+    def insert_plain(self, connection: Connection, plain: Iterable[rows.Alike]) -> None:
+        """See `JobTable.insert_plain`."""
+        connection.executemany(_INSERT, zip(enqueueing.batches(enqueueing.plain_values(plain, self.skew))))
+
+    def store_bodies(self, connection: Connection, messages: Iterable[Message]) -> None:
+        """See `JobTable.store_bodies`."""
+        if large := [(each.id, each.body) for each in messages if rows.is_apart(each)]:
+            connection.executemany(_INSERT_BODY, large)
+
+    def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
+        """See `JobTable.peek`."""
+        self._expire_bookmarks()
+        queues = json.loads(queues_json)
+        heads = []
+        for queue, has_ready, due, bookmark in connection.execute(
+            _PEEK, (queues, [*map(self._bookmarks.get, queues)])
+        ):
+            self._bookmarks[queue] = bookmark
+            heads.append(QueueHead(queue, has_ready, due, False))
+        return heads
+
+    def promote(self, connection: Connection, queue: str, limit: int) -> None:
+        """Do nothing: each claim makes the due jobs of its queue ready."""
+
+    def claim_next(self, connection: Connection, queue: str, receipt: int, limit: int) -> None:
+        """Send a claim with the next statement. `claim` with the same arguments then needs no round trip."""
+        self._expire_bookmarks()
+        values = queue, limit, receipt, self.now(), self._bookmarks.get(queue)
+        self._sent[_Claim(queue, receipt, limit)] = connection.execute(_CLAIM, values)
+
+    def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
+        """See `JobTable.claim`. It needs no transaction. A worker without a row gets SQLSTATE P0002."""
+        if (claim := _Claim(queue, receipt, limit)) not in self._sent:
+            self.claim_next(connection, *claim)
+        found = self._sent.pop(claim).fetchall()
+        self._bookmarks[queue] = found.pop()[0]
+        claimed = list(starmap(rows.ClaimedRow, found))
+        return [enqueueing.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
+
+    def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
+        """See `JobTable.restart`."""
+        connection.execute(_RESTART, (started + self.skew, *receipt))
+
+    def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
+        """See `JobTable.find_held`."""
+        return set(connection.execute(_HELD, ([seq for seq, _ in receipts],))).intersection(receipts)
+
+    def settle(self, connection: Connection, settlement: Settlement) -> bool:
+        """See `JobTable.settle`. Jobs that are only done take one statement, which needs no transaction."""
+        staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
+        outcomes = [
+            *(
+                (each.seq, each.receipt, _DONE, each.started, each.ended, each.note, each.result)
+                for each in settlement.finished
+            ),
+            *(
+                (seq, receipt, _CANCELLED, started, ended, note, None)
+                for started, ended, _, note, seq, receipt in settlement.cancelled
+            ),
+            *((*receipt, _DELETED, None, None, None, None) for receipt in settlement.removed),
+            *((*receipt, None, None, None, None, None) for receipt in staying),
+        ]
+        if not outcomes:
+            return True
+        columns = list(zip(*outcomes, strict=True))
+        if len(set(columns[0])) < len(outcomes):
+            return False
+        sums = list(settlement.sums.rows())
+        counters = [counter for _, _, each in sums for counter in astuple(each)]
+        values = *columns, settlement.worker, sums[0][0] if sums else 0, [queue for _, queue, _ in sums], counters
+        if not connection.execute(_SETTLE, values).fetchone()[0]:
+            return False
+        settlement.may_have_cancels = len(settlement.finished) < settlement.count
+        if settlement.emptied:
+            connection.execute(_EMPTY, ([delivery.receipt[0] for delivery in settlement.emptied],))
+        if settlement.large:
+            connection.execute(_DROP_BODIES, (settlement.large,))
+        if settlement.buried:
+            connection.executemany(_BURY, settlement.buried)
+        if settlement.released:
+            connection.execute(_REQUEUE, list(zip(*settlement.released, strict=True)))
+        return True
+
+    def tally(self, connection: Connection, sums: MinuteSums) -> list[Begun]:
+        """See `JobTable.tally`. `settle` has stored the sums, so this only merges the rows of a past minute."""
+        begun = []
+        for minute, queue, _ in sums.rows():
+            if minute != self._minute:
+                if self._minute:
+                    connection.execute(_MERGE_MINUTE, (self._minute,))
+                self._minute, self._tallied = minute, set()
+            if queue not in self._tallied:
+                self._tallied.add(queue)
+                begun.append(Begun(minute, queue))
+        return begun
+
+    def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
+        """See `JobTable.requeue`."""
+        return dict(connection.execute(_REQUEUE, list(zip(*receipts, strict=True)))) if receipts else {}
+
+    def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
+        """See `JobTable.requeue_worker`."""
+        return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)))
+
+    def cancel_requested(self, connection: Connection) -> list[Removed]:
+        """See `JobTable.cancel_requested`."""
+        return list(starmap(Removed, connection.execute(_CANCEL, (self.now(), PRIVATE_NOTE))))
+
+    def purge(self, connection: Connection, queue: str, state: PurgeState, most: int) -> list[Removed]:
+        """See `JobTable.purge`. It skips the jobs that another transaction is changing."""
+        purged: list[Removed] = []
+        for statement in _PURGE[state]:
+            if len(purged) < most:
+                values = {"queue": queue, "now": self.now(), "most": most - len(purged)}
+                purged += starmap(Removed, connection.execute(statement, values))
+        return purged
+
+    def replay(self, connection: Connection, places: Iterable[Place]) -> list[str]:
+        """See `JobTable.replay`."""
+        now = self.now()
+        return [job_id for (job_id,) in connection.executemany(_REPLAY, [(now, seq) for seq, _ in places])]
+
+    def drop(self, connection: Connection, places: Iterable[Place]) -> list[str]:
+        """See `JobTable.drop`."""
+        return [Removed(*row).id for row in connection.execute(_DROP, ([seq for seq, _ in places],))]
+
+    def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
+        """See `JobTable.hold_for_move`."""
+        connection.execute(_HOLD_FOR_MOVE, (mark, list(seqs)))
+        return [
+            enqueueing.shift(rows.MovingRow(*row), -self.skew)
+            for row in connection.execute(_MOVING, (mark, list(seqs)))
+        ]
+
+    def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:
+        """See `JobTable.return_from_move`."""
+        return dict(connection.execute(_RETURN_FROM_MOVE, (list(seqs),)))
+
+    def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
+        """See `JobTable.delete_moved`."""
+        return list(starmap(Removed, connection.execute(_DELETE_MOVED, (list(seqs),))))
+
+    def has_forgettable(self, connection: Connection) -> bool:
+        """See `JobTable.has_forgettable`."""
+        self._expire_bookmarks()
+        now = self.now()
+        found = {
+            state: connection.execute(_FORGETTABLE, (state, first, now)) for state, first in self._pruned.items()
+        }
+        clean = [state for state, cursor in found.items() if cursor.fetchone() is None]
+        self._pruned |= dict.fromkeys(clean, now - _LATE)
+        return len(clean) < len(found)
+
+    def prune(self, connection: Connection, most: int) -> int:
+        """See `JobTable.prune`."""
+        now, total = self.now(), 0
+        for state, first in self._pruned.items():
+            count, last = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
+            total += count
+            if count:
+                self._pruned[state] = max(first, min(last, now - _LATE))
+        return total
+
+    def forget(self, connection: Connection, ids: Collection[str]) -> None:
+        """See `JobTable.forget`."""
+        connection.execute(_FORGET, (list(ids),))
+
+    def _expire_bookmarks(self) -> None:
+        if (now := time.monotonic()) > self._expiry:
+            self._expiry = now + _BOOKMARKS_LAST
+            self._bookmarks.clear()
+            self._pruned = dict.fromkeys(self._pruned, _EARLIEST)
+
+
+def _lock_number(key: str) -> int:
+    return _LOCKS[zlib.crc32(key.encode(errors="replace")) % len(_LOCKS)]
