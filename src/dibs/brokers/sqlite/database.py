@@ -14,7 +14,7 @@ from dibs.brokers.sqlite.results import ResultWaiter, Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
-from dibs.errors import BrokerError
+from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
 
 
@@ -37,6 +37,7 @@ class OpenDatabase:
         #: Kept, so that a consumer that was never closed still returns its jobs at the end.
         self._workers: list[SqliteWorkerSession] = []
         self._waiting: ResultWaiter | None = None
+        self._is_closing = False
 
     def is_usable(self) -> bool:
         """Tell whether this process opened the file, and the file is still at its path."""
@@ -74,10 +75,19 @@ class OpenDatabase:
     def waiting(self, prefix: str) -> ResultWaiter:
         """Return the waiter for the jobs of a namespace. The first call starts its thread."""
         with self.store.lending:
+            if self._is_closing:
+                raise BrokerUnavailable(f"The broker of {self.store.path} is closed.")
             if self._waiting is None:
                 self._waiting = ResultWaiter(self.store, self.waiters, prefix=prefix)
                 close_with(self, self._waiting)
             return self._waiting
+
+    def _close_waiting(self) -> None:
+        """Close the waiter, and keep other threads from starting one."""
+        with self.store.lending:
+            self._is_closing = True
+        if self._waiting is not None:
+            self._waiting.close()
 
     def _close_store(self) -> None:
         """Close the store while no other thread enqueues or reads."""
@@ -95,8 +105,7 @@ class OpenDatabase:
             stack.callback(self.board.close)
             stack.callback(self.waiters.close)
             stack.callback(self._close_store)
-            if self._waiting is not None:
-                stack.callback(self._waiting.close)
+            stack.callback(self._close_waiting)
             for worker in self._workers:
                 if worker.is_open:
                     stack.callback(worker.close)
