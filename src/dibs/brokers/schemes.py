@@ -42,8 +42,10 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: Shown in errors about a URL.
     examples: tuple[str, ...]
     driver: Driver | None = None
+    #: Returns the SQL that creates dibs' tables and lets a role use them. None: no administrator is ever needed.
+    write_schema: Callable[[Address, str | None], str] | None = None
 
-    #: The names of the URL's options. None: any name is accepted.
+    #: The names of the URL's options. None: the options are ignored.
     options: frozenset[str] | None = None
     #: The options whose values are paths. They are made absolute, and may contain an '@'.
     path_options: tuple[str, ...] = ()
@@ -95,6 +97,12 @@ def _check_postgres(address: Address) -> None:
     check(address)
 
 
+def _write_postgres_schema(address: Address, role: str | None) -> str:
+    from dibs.brokers.postgres.installer import script_for_administrator  # noqa: PLC0415
+
+    return script_for_administrator(address, role)
+
+
 def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
     from dibs.brokers.rabbitmq import RabbitBroker  # noqa: PLC0415
 
@@ -119,13 +127,30 @@ def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
     return SqlBroker(MemoryEngine())  # each app has its own database, so it needs no namespace
 
 
+_POSTGRES_OPTIONS = frozenset(
+    # dibs' own, those of libpq 18, and those of other drivers that `postgres_options.py` converts or ignores.
+    """
+    schema notify
+
+    application_name channel_binding client_encoding connect_timeout dbname fallback_application_name gssdelegation
+    gssencmode gsslib host hostaddr keepalives keepalives_count keepalives_idle keepalives_interval krbsrvname
+    load_balance_hosts max_protocol_version min_protocol_version oauth_client_id oauth_client_secret oauth_issuer
+    oauth_scope options passfile password port require_auth requirepeer service ssl_max_protocol_version
+    ssl_min_protocol_version sslcert sslcertmode sslcompression sslcrl sslcrldir sslkey sslkeylogfile sslmode
+    sslnegotiation sslpassword sslrootcert sslsni target_session_attrs tcp_user_timeout user
+
+    ssl connection_limit pgbouncer pool_timeout prepared_statement_cache_size statement_cache_size supa
+    """.split()  # noqa: SIM905
+)
 _POSTGRES = Scheme(
     connect=_connect_postgres,
     examples=("postgresql://user:password@host/database",),
     driver=Driver(
         module="psycopg", extra="postgres", if_missing="postgresql:// URLs need psycopg 3, which is not installed."
     ),
+    options=_POSTGRES_OPTIONS,
     check=_check_postgres,
+    write_schema=_write_postgres_schema,
     port=5432,
     is_libpq=True,
     is_database=True,

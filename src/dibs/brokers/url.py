@@ -19,7 +19,7 @@ _LONGEST_URL = 65_536
 #: Shows no part of the URL, because any part may belong to the password.
 _AMBIGUOUS = (
     "The broker URL has an '@' after a '/' or '?', so the end of its password is unclear. In the user name, "
-    "password, virtual host and options, write '@' as %40, '/' as %2F and '?' as %3F."
+    "password, virtual host, database and options, write '@' as %40, '/' as %2F and '?' as %3F."
 )
 
 
@@ -92,9 +92,11 @@ def parse(url: str) -> Address:
     place, slash, path = rest.partition("/")
     login, at, hosts = place.rpartition("@")
     user, colon, password = login.partition(":")
-    options = _read_options(query) if query else {}
-    # Only a path in an option may contain an '@'. Any other one ends a password that was not encoded.
-    has_stray_at = "@" in query and not (at and _is_only_in_paths(options))
+    options = _read_options(query, is_libpq=scheme.is_libpq) if query else {}
+    # Only a path or a known option of libpq may contain an '@'. Any other one ends a password that was not encoded.
+    has_stray_at = "@" in query and not (
+        options.keys() <= (scheme.options or set()) if scheme.is_libpq else at and _is_only_in_paths(options)
+    )
     if (scheme.has_server or (scheme.is_file and place)) and ("@" in path or has_stray_at):
         raise BadURL(
             _AMBIGUOUS if scheme.has_server else f"The broker URL names no database file. Use {_list_examples()}."
@@ -103,7 +105,7 @@ def parse(url: str) -> Address:
     address = Address(
         scheme=name,
         default_port=scheme.port,
-        hosts=tuple(_read_host(host.strip(), is_shown=is_host_shown) for host in hosts.split(",") if host),
+        hosts=tuple(_read_host(host.strip(), scheme, is_shown=is_host_shown) for host in hosts.split(",") if host),
         user=_unquote(user) if at else None,
         password=_unquote(password) if colon else None,
         path=_unquote(path, errors="surrogateescape" if scheme.is_file else "replace") if slash else None,
@@ -167,17 +169,24 @@ def _unquote(text: str, *, errors: str = "replace") -> str:
     return unquote(text, errors=errors)
 
 
-def _read_options(query: str) -> dict[str, str]:
-    from urllib.parse import unquote_plus  # noqa: PLC0415
+def _read_options(query: str, *, is_libpq: bool) -> dict[str, str]:
+    from urllib.parse import unquote, unquote_plus  # noqa: PLC0415
 
-    pairs = (pair.partition("=") for pair in query.split("&") if pair.strip())
-    return {unquote_plus(name.strip()): unquote_plus(_clean(value)) for name, _, value in pairs}
+    options: dict[str, str] = {}
+    for pair in filter(str.strip, query.split("&")):
+        name, _, value = pair.partition("=")
+        name = unquote_plus(name.strip())
+        # SQLAlchemy writes the blanks between the server's settings as '+', and repeats `host` for several hosts.
+        value = (unquote if is_libpq and name != "options" else unquote_plus)(_clean(value))
+        is_list = is_libpq and name in {"host", "port"} and name in options
+        options[name] = f"{options[name]},{value}" if is_list else value
+    return options
 
 
-def _read_host(text: str, *, is_shown: bool) -> tuple[str, int | None]:
-    read = re.fullmatch(r"(\[[0-9A-Za-z:.%]+\]|[^\s:\[\]]+)(?::([0-9]{1,5}))?", text)
+def _read_host(text: str, scheme: Scheme, *, is_shown: bool) -> tuple[str, int | None]:
+    read = re.fullmatch(r"(\[[0-9A-Za-z:.%]+\]|[^\s:\[\]]*)(?::([0-9]{1,5}))?", text)
     port = int(read[2]) if read and read[2] else None
-    if read is None or not (port is None or 0 < port < 65536):
+    if read is None or not (read[1] or scheme.is_libpq) or not (port is None or 0 < port < 65536):
         # Without an '@', the text may be a user and a password whose host was forgotten.
         shown = f"The host {text!r}" if is_shown else "A host"
         raise BadURL(

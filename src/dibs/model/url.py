@@ -9,8 +9,11 @@ import msgspec
 
 #: A login with a password, in a URL inside a text.
 _LOGIN = r"(://[^\s/:'\"]*):\S*@"
-#: The same for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
-_LOGIN_WITH_BLANKS = r"(?i)(amqps?://[^\s/:'\"\[]*):(?!\*\*\*@|\d{1,5}[/,:\s]| )(?:(?!amqps?://).)*@(?=[\w\[])"
+_SERVER = r"(?:amqps?|postgres(?:ql)?(?:\+\w{1,20})?)://"
+#: As `_LOGIN`, for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
+_LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
+#: A secret among a URL's options. A quote ends it only at the end of a word.
+_HIDDEN_OPTION = r"([?&](?:password|sslpassword|oauth_client_secret)=)(?:[^\s&'\"]|['\"](?![\s),.:;\]]|$))*"
 
 
 class Address(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,6 +52,7 @@ def of_file(path: str) -> str:
 
 def mask(text: str) -> str:
     """Return the text with the password of each URL in it masked."""
+    text = re.sub(_HIDDEN_OPTION, r"\1***", text)
     return re.sub(_LOGIN, r"\1:***@", re.sub(_LOGIN_WITH_BLANKS, r"\1:***@", text))
 
 
@@ -59,5 +63,6 @@ def _quote(character: str) -> str:
 
 
 def _show_host(host: str, port: int | None) -> str:
-    shown = f"[{host}]" if ":" in host else host
+    is_folder = host.startswith("/")  # of a Unix socket
+    shown = host.replace("/", "%2F").replace(":", "%3A") if is_folder else f"[{host}]" if ":" in host else host
     return shown if port is None else f"{shown}:{port}"

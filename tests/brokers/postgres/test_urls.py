@@ -1,0 +1,95 @@
+"""An application's DATABASE_URL works as a broker URL, and its password is never shown. Most tests only parse."""
+
+import traceback
+from urllib.parse import quote
+
+import pytest
+
+from dibs.brokers import connect, read
+from dibs.brokers.postgres_options import for_libpq
+from dibs.errors import BadURL
+from dibs.model.url import mask
+
+SECRET = "s3cr3t"
+
+
+@pytest.mark.parametrize(
+    ("url", "parameters"),
+    [
+        ("postgres://u:p%40@h:1/db", {"user": "u", "password": "p@", "host": "h", "port": "1", "dbname": "db"}),
+        ("postgresql+psycopg2://h/db?schema=s&notify=off", {"host": "h", "dbname": "db"}),
+        ("postgresql+asyncpg://h?ssl=true&prepared_statement_cache_size=0", {"host": "h", "sslmode": "require"}),
+        ("postgresql://h?ssl=verify-full&pgbouncer=true", {"host": "h", "sslmode": "verify-full"}),
+        ("postgresql://", {}),
+        ("postgresql://:5433/db", {"port": "5433", "dbname": "db"}),
+        ("postgresql://a,[::1]:2,c", {"host": "a,::1,c", "port": ",2,"}),
+        ("postgresql://%2Frun%2Fa%3Ab:2/db", {"host": "/run/a:b", "port": "2", "dbname": "db"}),
+        ("postgresql://u@:2/?host=/run/a:1", {"user": "u", "host": "/run/a:1", "port": "2"}),
+        ("postgresql://?host=a:1&host=b:2", {"host": "a,b", "port": "1,2"}),
+        ("postgresql://?host=a,b&port=1,2", {"host": "a,b", "port": "1,2"}),
+        ("postgresql://h?user=me@corp&password=a+b@c", {"host": "h", "user": "me@corp", "password": "a+b@c"}),
+        ("postgresql://?options=-c+a%3D1%20-cb=2&service=s", {"options": "-c a=1 -cb=2", "service": "s"}),
+    ],
+)
+def test_the_forms_of_libpq_and_of_other_drivers_are_read(url, parameters):
+    assert for_libpq(read(url)) == parameters
+
+
+@pytest.mark.parametrize(
+    ("url", "said"),
+    [
+        ("postgresql://h?shema=a", "unknown option 'shema'"),
+        ("postgresql://h?notify=no", "on or off"),
+        ("postgresql://h?schema=", "1 to 63 bytes"),
+        ("postgresql://h?schema=" + "é" * 32, "1 to 63 bytes"),
+        ("postgresql://h?schema=pg_jobs", "begin with pg_"),
+        ("postgresql://h/a%00b", "%00"),
+        ("postgresql://h:port", "is invalid"),
+        ("amqp+x://h", "Unknown scheme"),
+    ],
+)
+def test_a_mistake_is_named(url, said):
+    with pytest.raises(BadURL, match=said):
+        read(url)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        f"postgresql://u:{SECRET}@h/db",
+        f"postgresql+asyncpg://u:a {SECRET}@%2Frun/db",
+        f"postgres://u:12?{SECRET}@h/db",
+        f"postgres://u:12/{SECRET}@h/db",
+        f"postgres://u:a@h?{SECRET}@h/db?sslmode=require",
+        f"postgresql://h/db?password={SECRET}&schema=s",
+        f"postgresql://h/db?sslmode=require&sslpassword=a'{SECRET}",
+        f"postgresql://h/db?password={SECRET}&shema=s",
+    ],
+)
+def test_the_password_is_never_shown(url):
+    try:
+        shown = repr(read(url)) + connect(url).location
+    except BadURL as error:
+        shown = "".join(traceback.format_exception(error))
+
+    assert SECRET not in shown
+    assert SECRET not in mask(f"Dibs('{url}')")
+
+
+def test_the_location_says_which_queues_are_meant():
+    broker = connect("postgresql://u:p@%2Frun:1/db?schema=a%20b&sslmode=disable")
+
+    assert broker.location == "postgresql://u:***@%2Frun:1/db?schema=a%20b"
+
+
+def test_a_socket_and_the_variables_of_libpq_reach_the_server(postgres_world, monkeypatch):
+    node = postgres_world.node
+    variables = {"HOST": node.directory, "PORT": node.port, "USER": "app", "DATABASE": postgres_world.database}
+    for name, value in variables.items():
+        monkeypatch.setenv(f"PG{name}", str(value))
+    postgres_world.open("postgresql://").pause("first")
+    monkeypatch.setenv("PGHOST", str(node.directory / "missing"))
+
+    queues = postgres_world.open(f"postgresql+psycopg://{quote(str(node.directory), safe='')}").queues()
+
+    assert [queue.name for queue in queues] == ["first"]
