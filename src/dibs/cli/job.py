@@ -8,7 +8,6 @@ import time
 
 from dibs.cli import job_format
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
-from dibs.cli.catching_up import catching_up
 
 _DESCRIPTION = """\
 Show one job: its tags, headers, runs, last error, progress, log, result and
@@ -54,6 +53,7 @@ def run(options: argparse.Namespace) -> int:
     """Print it."""
     import msgspec  # noqa: PLC0415
 
+    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
     from dibs.client.limits import read_blockers  # noqa: PLC0415
 
     with open_app(options) as app:

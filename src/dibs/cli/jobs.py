@@ -21,7 +21,6 @@ from dibs.cli.arguments import (
     print_json,
     print_table,
 )
-from dibs.cli.catching_up import catching_up
 from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
 from dibs.cli.formatting import cut, read_span
 from dibs.client.search import JobFilters
@@ -110,6 +109,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the list, and what happens afterwards if asked."""
+    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
+
     if options.follow and options.cursor is not None:
         raise UsageError("--follow and --after cannot be combined. Use one of them.")
     tags = parse_terms(options.terms)

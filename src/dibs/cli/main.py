@@ -35,7 +35,7 @@ _EPILOG = """\
 broker:
   A command uses --url, or else the app's URL, or else DIBS_URL, or else
   sqlite:///dibs.db in the working directory. Only the commands worker, send,
-  enqueue and move create a missing SQLite file.
+  enqueue and move create a missing SQLite file or PostgreSQL schema.
 
 values:
   Options can come before, between or after arguments. Write -- before an
@@ -82,6 +82,7 @@ _COMMANDS = (
     "schedules",
     "limits",
     "doctor",
+    "schema",
     "move",
     "dashboard",
     "demo",
@@ -157,7 +158,7 @@ def _parser(wanted: str = "") -> argparse.ArgumentParser:
     """Return what reads the command line. Where it begins with a command, no other one is loaded."""
     parser = Parser(
         prog="dibs",
-        description="A work queue for Python, on SQLite or RabbitMQ.",
+        description="A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.",
         epilog=_EPILOG,
     )
     parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help="show the version and exit")

@@ -55,7 +55,7 @@ class Bound(NamedTuple):
             elif is_list:
                 values.append(_json_array(value))
             elif isinstance(value, str):
-                values.append(_text(value))
+                values.append(storable(value))
             elif isinstance(value, int):
                 if type(value) is int:
                     types[len(values)] = _INTEGER if value in _INTEGERS else _BIGINT
@@ -76,16 +76,26 @@ def quote(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def literal(text: str) -> str:
+    """Return a text as an SQL string, whatever `standard_conforming_strings` is."""
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def dollar_quote(text: str) -> str:
+    """Return a mark that can enclose this text."""
+    mark = "$$"
+    while mark in text:
+        mark = f"$x{mark[1:]}"
+    return mark
+
+
 def qualify(statement: str, schema: str) -> str:
     """Put the schema before each name that begins with `dibs_`, also in the bodies of functions."""
-    quoted = quote(schema)
-    body = "$$"
-    while body in schema:
-        body = f"$x{body[1:]}"
+    quoted, body = quote(schema), dollar_quote(schema)
 
     def replace(found: re.Match[str]) -> str:
         if name := found["sequence"] or found["relation"]:
-            return "E'" + f"{quoted}.{name}".replace("\\", "\\\\").replace("'", "''") + "'"
+            return literal(f"{quoted}.{name}")
         return f"{quoted}.{found['name']}" if found["name"] else body if found["body"] else found[0]
 
     return _NAMES.sub(replace, statement)
@@ -110,22 +120,22 @@ def bind(statement: str, schema: str) -> Bound:
     return Bound(qualify(_PARAMETERS.sub(replace, statement), schema).encode(), tuple(numbers))
 
 
-def _text(value: str) -> bytes:
-    """Escape NUL and lone surrogates, which the server refuses."""
+def storable(value: str) -> bytes:
+    """Return a text in UTF-8. Escape NUL and lone surrogates, which the server refuses."""
     return value.encode("utf-8", "backslashreplace").replace(b"\0", b"\\x00")
 
 
 def _json_array(text: str) -> bytes:
     if "\\" in text:
         return _array(json.loads(text))[0]
-    return b"{%b}" % _text(text)[1:-1]
+    return b"{%b}" % storable(text)[1:-1]
 
 
 def _array(values: Sequence[Any]) -> tuple[bytes, int]:
     first = next((value for value in values if value is not None), None)
     if isinstance(first, str):
         items = (
-            b"NULL" if value is None else b'"%b"' % _text(value).replace(b"\\", b"\\\\").replace(b'"', b'\\"')
+            b"NULL" if value is None else b'"%b"' % storable(value).replace(b"\\", b"\\\\").replace(b'"', b'\\"')
             for value in values
         )
         return b"{%b}" % b",".join(items), _TEXT

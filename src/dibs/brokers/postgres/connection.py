@@ -27,17 +27,14 @@ from psycopg.types.numeric import NumericBinaryLoader
 from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.binding import Bound, Values
 from dibs.errors import BrokerError, StoreGone
+from dibs.system.forks import at_fork
 
 _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 _COMMIT = b"COMMIT"
 _ROLLBACK = b"ROLLBACK"
-#: A snapshot blocks nobody, and its reader may be slow. Its plans must use the indexes, whatever the statistics say.
-_FOR_READING = b"""
-SELECT set_config('idle_in_transaction_session_timeout', '10min', true), set_config('enable_seqscan', 'off', true),
-       set_config('enable_bitmapscan', 'off', true), set_config('enable_hashjoin', 'off', true),
-       set_config('enable_mergejoin', 'off', true), set_config('max_parallel_workers_per_gather', '0', true)
-"""
+#: A snapshot blocks nobody, and its reader may be slow.
+_PATIENCE = b"SET LOCAL idle_in_transaction_session_timeout = '10min'"
 
 _SYNC = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED = int(pq.ExecStatus.FATAL_ERROR)
@@ -156,9 +153,11 @@ class PostgresConnection:
         self._queued += [(bound.text, bound.encode(each), cursor) for each in parameters]
         return cursor
 
-    def execute_verbatim(self, statement: str) -> None:
+    def execute_verbatim(self, statement: str) -> Cursor:
         """Queue a statement that has no parameters, and whose names are qualified."""
-        self._queued.append((statement.encode(), _NO_VALUES, None))
+        cursor = Cursor(self)
+        self._queued.append((statement.encode(), _NO_VALUES, cursor))
+        return cursor
 
     def flush(self) -> None:
         """Send the queued statements, and wait for their results. Outside `transaction`, this commits them."""
@@ -182,7 +181,7 @@ class PostgresConnection:
             yield
             return
         self.flush()
-        self._opening = (_BEGIN_SNAPSHOT, *self._settings, _FOR_READING) if is_snapshot else (_BEGIN, *self._settings)
+        self._opening = (_BEGIN_SNAPSHOT, *self._settings, _PATIENCE) if is_snapshot else (_BEGIN, *self._settings)
         try:
             yield
             self._finish(is_write=not is_snapshot)
@@ -317,7 +316,7 @@ class PostgresConnection:
 
     def _await(self, events: int) -> None:
         if not self._wait(events, self.timeout):
-            raise TimeoutError(f"the server did not answer within {self.timeout:g} s")
+            raise TimeoutError(f"the server did not answer within {self.timeout:.3g} s")
         self._libpq.consume_input()
 
     def _wait(self, events: int, timeout: float) -> bool:
@@ -362,4 +361,4 @@ def _drop_inherited() -> None:
 _ADAPTERS = AdaptersMap(psycopg.adapters)
 _ADAPTERS.register_loader("numeric", _NumberLoader)
 _OPEN: weakref.WeakSet[PostgresConnection] = weakref.WeakSet()
-os.register_at_fork(after_in_child=_drop_inherited)
+at_fork(after_in_child=_drop_inherited)

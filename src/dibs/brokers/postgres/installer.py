@@ -9,12 +9,16 @@ from __future__ import annotations
 import functools
 import re
 import time
-from collections.abc import Collection
+from collections.abc import Sequence
 from importlib import resources
 
-from dibs.brokers.postgres.binding import qualify, quote
+from dibs.brokers import postgres_options
+from dibs.brokers.postgres import rights
+from dibs.brokers.postgres.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.errors import BrokerBusy
+from dibs.model.url import Address
+from dibs.version import VERSION
 
 #: See `dibs_meta`.
 SCHEMA_VERSION = 1
@@ -23,24 +27,32 @@ _FILES = ("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "tran
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")
 
-#: The key of the lock is "dibs" in ASCII. Schemas of one database are installed in turns.
-_LOCK = "SELECT pg_advisory_xact_lock(1684628083, 0)"
-#: While a change waits for a table, all other statements on that table wait behind it.
-_IMPATIENCE = "SELECT set_config('lock_timeout', '200ms', true), set_config('check_function_bodies', 'off', true)"
 #: Seconds between two attempts, in which the statements that had to wait can run.
 _PAUSE = 0.5
-# Served by the catalogs' indexes of names. It returns no row if the schema is missing.
-_PRESENT = """
-SELECT ARRAY(
-    SELECT relname::text FROM pg_class WHERE relname = ANY (CAST(:names AS name[])) AND relnamespace = n.oid
+# Served by the catalogs' indexes of names. NULL if the schema is missing.
+_PRESENT = """(SELECT ARRAY(
+    SELECT relname::text FROM pg_class WHERE relname >= 'dibs_' AND relname < 'dibs`' AND relnamespace = n.oid
     UNION ALL
-    SELECT proname::text FROM pg_proc WHERE proname = ANY (CAST(:names AS name[])) AND pronamespace = n.oid
+    SELECT proname::text FROM pg_proc WHERE proname >= 'dibs_' AND proname < 'dibs`' AND pronamespace = n.oid
     UNION ALL
-    SELECT typname::text FROM pg_type WHERE typname = ANY (CAST(:names AS name[])) AND typnamespace = n.oid
+    SELECT typname::text FROM pg_type WHERE typname >= 'dibs_' AND typname < 'dibs`' AND typnamespace = n.oid
     UNION ALL
-    SELECT relname || '.' || attname FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
-    WHERE relname = ANY (CAST(:extended AS name[])) AND relnamespace = n.oid)
-FROM pg_namespace n WHERE nspname = :schema
+    SELECT relname || '.' || attname FROM pg_class c, pg_attribute
+    WHERE relname = ANY ({extended}::name[]) AND relnamespace = n.oid AND attrelid = c.oid
+) FROM pg_namespace n WHERE nspname = {schema})"""
+_BEGINNING = """
+DECLARE present text[];
+BEGIN
+-- Installers take turns. The key is "dibs" in ASCII.
+PERFORM pg_advisory_xact_lock(1684628083, 0);
+-- While a change waits for a table, all other statements on that table wait behind it. So it gives up early.
+SET LOCAL lock_timeout = '200ms';
+SET LOCAL check_function_bodies = off;
+present := {present};
+IF present IS NULL THEN
+    CREATE SCHEMA {schema};
+    present := '{{}}';
+END IF;
 """
 _META = "SELECT version, dibs_installation_1() FROM dibs_meta"
 
@@ -61,10 +73,8 @@ def objects() -> dict[str, list[str]]:
 
 def missing(connection: PostgresConnection, schema: str) -> list[str]:
     """Return the keys of `objects` that the database lacks, after "" if it lacks the schema itself."""
-    names = list(objects())
-    extended = [name.partition(".")[0] for name in names if "." in name]
-    row = connection.execute(_PRESENT, {"names": names, "extended": extended, "schema": schema}).fetchone()
-    return ["", *names] if row is None else [name for name in names if name not in row[0]]
+    (present,) = connection.execute_verbatim(f"SELECT {_present(schema)}").fetchone()
+    return ["", *objects()] if present is None else [name for name in objects() if name not in present]
 
 
 def read_meta(connection: PostgresConnection) -> tuple[int, str]:
@@ -72,25 +82,40 @@ def read_meta(connection: PostgresConnection) -> tuple[int, str]:
     return connection.execute(_META).fetchone() or (0, "")
 
 
-def statements(schema: str, names: Collection[str]) -> list[str]:
-    """Return the statements that create these results of `missing`."""
-    own = [qualify(statement, schema) for name in names if name for statement in objects()[name]]
-    return [f"CREATE SCHEMA {quote(schema)}", *own] if "" in names else own
-
-
 def install(connection: PostgresConnection, schema: str, *, timeout: float) -> None:
-    """Create what is missing, in one transaction. Raise `BrokerBusy` if a table stays in use for `timeout`."""
+    """Create what is missing. Raise `BrokerBusy` if a table that must change stays in use for `timeout`."""
     deadline = time.monotonic() + timeout
     while True:
         try:
-            with connection.transaction():
-                connection.execute(_LOCK)
-                connection.execute(_IMPATIENCE)
-                for statement in statements(schema, missing(connection, schema)):
-                    connection.execute_verbatim(statement)
+            connection.execute_verbatim(_script(schema))
+            connection.commit()
         except BrokerBusy:
             if time.monotonic() + _PAUSE > deadline:
                 raise
             time.sleep(_PAUSE)
         else:
             return
+
+
+def script_for_administrator(address: Address, role: str | None) -> str:
+    """Return the SQL that does as `install`, and lets a role use the schema. Default: the URL's user, if any."""
+    schema = postgres_options.schema_of(address)
+    role = role or postgres_options.for_libpq(address).get("user")
+    heading = f"-- dibs {VERSION}. This creates only what is missing, so run it again after each upgrade.\n"
+    return heading + _script(schema, rights.grant(schema, role) if role else ()) + ";"
+
+
+def _script(schema: str, grants: Sequence[str] = ()) -> str:
+    """Return one statement, so that a frozen client holds no lock."""
+    parts = [_BEGINNING.format(present=_present(schema), schema=quote(schema))]
+    for name, statements in objects().items():
+        own = "".join(f"{qualify(statement, schema)};\n" for statement in statements)
+        parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
+    body = "\n".join([*parts, *(f"{grant};" for grant in grants), "END\n"])
+    mark = dollar_quote(body)
+    return f"DO {mark}{body}{mark}"
+
+
+def _present(schema: str) -> str:
+    extended = ",".join(name.partition(".")[0] for name in objects() if "." in name)
+    return _PRESENT.format(extended=literal(f"{{{extended}}}"), schema=literal(schema))

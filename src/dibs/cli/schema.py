@@ -1,0 +1,37 @@
+"""`dibs schema`: the SQL with which an administrator creates dibs' tables in PostgreSQL."""
+
+from __future__ import annotations
+
+import argparse
+
+from dibs.cli.arguments import add_broker, open_app
+from dibs.errors import UsageError
+
+_DESCRIPTION = """\
+Print the SQL that creates dibs' schema in PostgreSQL and lets a role use it.
+You need it only if that role may not create anything. It creates only what is
+missing, so run it again after each upgrade. This command does not connect.
+"""
+
+
+def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the command to the command line."""
+    parser = commands.add_parser("schema", help="print the SQL for PostgreSQL's schema", description=_DESCRIPTION)
+    parser.add_argument("--role", help="the role that gets the rights (default: the URL's user)")
+    add_broker(parser)
+    parser.set_defaults(run=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print the SQL."""
+    from dibs.brokers.schemes import SCHEMES  # noqa: PLC0415
+    from dibs.brokers.url import read  # noqa: PLC0415
+
+    with open_app(options) as app:
+        address = read(app.url)
+    if (write := SCHEMES[address.scheme].write_schema) is None:
+        raise UsageError(
+            f"{address.masked} needs no SQL from an administrator. For PostgreSQL's, add --url postgresql://ROLE@"
+        )
+    print(write(address, options.role))
+    return 0
