@@ -3,12 +3,14 @@
 `lock`, `try_lock` and `unlock` are exclusive and belong to an open file: two opens in one process conflict.
 A process that inherits or receives the descriptor shares the lock, which lasts until `unlock` or until the last copy
 is closed. The other functions concern locks on byte ranges, which SQLite uses. Those belong to a process.
+`is_held` is for the locks of threads.
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
+import threading
 from pathlib import Path
 from typing import Literal
 
@@ -60,3 +62,8 @@ def lock_holders(path: Path, kind: Literal["READ", "WRITE"], wanted: range) -> l
             if int(fields[6]) < wanted.stop and wanted.start <= end:
                 pids.append(int(fields[4]))
     return pids
+
+
+def is_held(lock: threading.RLock) -> bool:
+    """Tell whether the calling thread holds `lock`."""
+    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does

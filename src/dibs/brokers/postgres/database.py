@@ -14,7 +14,7 @@ from dibs.brokers.postgres import binding, errors, installer
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
-from dibs.errors import StoreUnusable
+from dibs.errors import BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.url import Address
 
 OLDEST_SERVER = 15
@@ -36,16 +36,21 @@ _DEFAULTS = {
     "tcp_user_timeout": "60000",
 }
 
+_CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
 _GREETING = """
-SELECT pg_backend_pid(), floor(date_part('epoch', clock_timestamp()) * 1000)::bigint,
-       current_setting('server_encoding'), current_setting('synchronous_commit')
+SELECT pg_backend_pid(), current_setting('server_encoding'), current_setting('synchronous_commit'),
+       current_setting('transaction_read_only') = 'off'
 """
-# The application's role or database may have other defaults. Compiling a plan takes longer than any statement here.
+# The application's role or database may have other defaults. Every statement has an index, and must use it even
+# if the statistics date from an empty queue.
 _SETTINGS = """
 SELECT set_config('default_transaction_isolation', 'read committed', {{is_local}}),
        set_config('synchronous_commit', '{commit}', {{is_local}}), set_config('jit', 'off', {{is_local}}),
        set_config('lock_timeout', '{lock}', {{is_local}}),
-       set_config('idle_in_transaction_session_timeout', '{frozen}s', {{is_local}})
+       set_config('idle_in_transaction_session_timeout', '{frozen}s', {{is_local}}),
+       set_config('enable_seqscan', 'off', {{is_local}}), set_config('enable_bitmapscan', 'off', {{is_local}}),
+       set_config('enable_hashjoin', 'off', {{is_local}}), set_config('enable_mergejoin', 'off', {{is_local}}),
+       set_config('max_parallel_workers_per_gather', '0', {{is_local}})
 """
 
 
@@ -60,8 +65,9 @@ class Database:
 
     def __init__(self, address: Address, *, timeout: float, may_create: bool = True) -> None:
         self._may_create = may_create
-        self.location = address.masked
-        self.timeout = timeout
+        self.location = postgres_options.location_of(address)
+        self.timeout = min(timeout, _LONGEST_WAIT)
+        self._was_writable = False
         self.schema = postgres_options.schema_of(address)
         self.may_notify = address.options.get("notify") != "off"
         self.clock = ServerClock()
@@ -79,7 +85,7 @@ class Database:
     @staticmethod
     def patience(timeout: float) -> float:
         """Return how long to wait for an answer from a server that may wait `timeout` for a lock."""
-        return min(timeout + _GRACE, _LONGEST_WAIT)
+        return timeout + _GRACE
 
     def connect(self, *, installs: bool = True, timeout: float | None = None) -> PostgresConnection:
         """Open a connection, and create what the schema lacks.
@@ -98,11 +104,22 @@ class Database:
             raise
         return connection
 
+    def read_clock(self, connection: PostgresConnection) -> None:
+        """Update `clock`, in one round trip."""
+        asked = time.time()
+        (now,) = connection.execute(_CLOCK).fetchone()
+        self.clock.observe(now, asked=asked, answered=time.time())
+
+    def is_outage(self, error: BrokerError) -> bool:
+        """Tell whether waiting may help. A server that was read-only from the start is not in a failover."""
+        return isinstance(error, BrokerUnavailable) and (self._was_writable or not isinstance(error, errors.ReadOnly))
+
     def _open(self, timeout: float) -> PostgresConnection:
         options = _DEFAULTS | self._options | {"client_encoding": "UTF8"}
+        hosts = options.get("host", os.environ.get("PGHOST", "")).count(",") + 1
         if "PGCONNECT_TIMEOUT" not in os.environ:
-            options.setdefault("connect_timeout", str(math.ceil(min(timeout, _CONNECT_TIMEOUT))))
-        if "," in options.get("host", os.environ.get("PGHOST", "")) and "PGTARGETSESSIONATTRS" not in os.environ:
+            options.setdefault("connect_timeout", str(max(2, math.ceil(min(timeout / hosts, _CONNECT_TIMEOUT)))))
+        if hosts > 1 and "PGTARGETSESSIONATTRS" not in os.environ:
             options.setdefault("target_session_attrs", "read-write")
         try:
             return PostgresConnection(options, self._bind, self.location, self.patience(timeout))
@@ -115,15 +132,16 @@ class Database:
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
-        asked = time.time()
-        backend, now, encoding, commit = connection.execute(_GREETING).fetchone()
-        self.clock.observe(now, asked=asked, answered=time.time())
+        greeting = connection.execute(_GREETING)
+        self.read_clock(connection)
+        backend, encoding, commit, is_writable = greeting.fetchone()
+        self._was_writable |= is_writable
         if is_checked and encoding not in {"UTF8", "SQL_ASCII"}:
             raise StoreUnusable(
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
                 "was created with: createdb --encoding UTF8 --template template0"
             )
-        lock = math.ceil(min(self.timeout, _LONGEST_WAIT) * 1000)
+        lock = max(1, round(self.timeout * 1000))
         settings = _SETTINGS.format(commit="on" if commit == "off" else commit, lock=lock, frozen=_FROZEN)
         connection.configure(settings, backend=backend)
 

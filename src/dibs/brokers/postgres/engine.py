@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -27,17 +26,17 @@ from dibs.model.url import Address
 
 if TYPE_CHECKING:
     from dibs.brokers.postgres.caller_transaction import CallerTransactions
+    from dibs.brokers.postgres.consumer import PostgresConsumer
     from dibs.brokers.postgres.results import Results
 
 #: The most seconds that a health check waits for each step.
 _CHECK_TIMEOUT = 3.0
 # It writes a row and waits for the disk, and for a synchronous standby.
 _CHECK = "UPDATE dibs_meta SET version = version"
-# A lock of a transaction works through a pooler too. The server must not end this one for being idle.
-_LOCK_MOVES = """
-SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1),
-       set_config('idle_in_transaction_session_timeout', '0', true)
-"""
+# A lock of a transaction works through a pooler too.
+_LOCK_MOVES = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1)"
+# As the transaction's last statement, it also releases the snapshot of the one before, which would block vacuum.
+_STAY_IDLE = "SET LOCAL idle_in_transaction_session_timeout = 0"
 
 
 class PostgresEngine(Engine):
@@ -54,7 +53,7 @@ class PostgresEngine(Engine):
         self.location = self._database.location
         self._shared = SharedSession(self._database)
         self._producer = Producer(self._database, self._shared)
-        self._consumers: weakref.WeakSet[Consumer] = weakref.WeakSet()
+        self._consumers: list[PostgresConsumer] = []
 
     @property
     def capabilities(self) -> Capabilities:
@@ -89,7 +88,7 @@ class PostgresEngine(Engine):
 
         self._shared.close()
         consumer = PostgresConsumer(self._database, queues, prefix=prefix)
-        self._consumers.add(consumer)
+        self._consumers = [*(each for each in self._consumers if not each.is_closed), consumer]
         return consumer
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
@@ -98,7 +97,7 @@ class PostgresEngine(Engine):
 
     def close(self) -> None:
         """See `Engine.close`."""
-        for consumer in list(self._consumers):
+        for consumer in self._consumers:
             consumer.close()
         if "_results" in vars(self):
             self._results.close()
@@ -131,7 +130,9 @@ class PostgresEngine(Engine):
     def lock_moves(self) -> Iterator[None]:
         """Hold an advisory lock on a connection of its own."""
         with closing(self._database.connect()) as connection, connection.transaction():
-            if not connection.execute(_LOCK_MOVES).fetchone()[0]:
+            is_locked = connection.execute(_LOCK_MOVES)
+            connection.execute(_STAY_IDLE)
+            if is_locked.fetchone() != (True,):
                 raise BrokerBusy(
                     f"Another process is moving jobs from {self.location}. Wait until it has finished, or stop it."
                 )

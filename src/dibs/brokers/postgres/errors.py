@@ -23,6 +23,10 @@ class ConnectionLost(BrokerUnavailable):
         self.is_uncertain = is_uncertain
 
 
+class ReadOnly(ConnectionLost):
+    """The server takes no writes. After a failover, a new connection finds the primary."""
+
+
 class Refused(StoreUnusable):
     """The server refused a value, or a function raised an error. The transaction is aborted."""
 
@@ -36,19 +40,14 @@ def lost(location: str, cause: str, *, is_uncertain: bool = False) -> Connection
     return ConnectionLost(f"The connection to {location} was lost: {_one_line(cause)}.", is_uncertain=is_uncertain)
 
 
-def read_only(location: str) -> ConnectionLost:
-    """Return the error for a server that takes no writes. After a failover, a new connection finds the primary."""
-    return ConnectionLost(
-        f"{location} is read-only: it is a standby, or default_transaction_read_only is on. Nothing was stored. "
-        f"Name the primary server in {url_setting()}."
-    )
-
-
 def translate(sqlstate: str, message: str, location: str, *, is_committing: bool) -> BrokerError:
     """Return the error for a statement that failed."""
     error: BrokerError
     if sqlstate == _READ_ONLY:
-        error = read_only(location)
+        error = ReadOnly(
+            f"{location} is read-only: it is a standby, or default_transaction_read_only is on. Nothing was stored. "
+            f"Name the primary server in {url_setting()}."
+        )
     elif not sqlstate or sqlstate.startswith(_ENDED):
         error = lost(location, message, is_uncertain=is_committing)
     elif sqlstate.startswith(_BUSY):
@@ -87,8 +86,6 @@ def not_connected(text: str, location: str) -> BrokerError | BadURL:
         return AccessRefused(
             f"{location} refused the login ({cause}). Check the user and password in {url_setting()}."
         )
-    if "read-only" in text or "hot standby mode" in text:
-        return read_only(location)
     if "connection is bad: invalid" in text or "invalid connection option" in text or "bad value" in text:
         return BadURL(f"{location} has an invalid option: {cause}.")
     return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")

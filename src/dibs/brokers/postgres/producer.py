@@ -1,24 +1,44 @@
-"""Stores new jobs, and survives a lost connection by sending the same ids again."""
+"""Stores new jobs. Concurrent sends share a round trip and a commit, and a lost connection costs no job.
+
+If the answer to a commit is lost, the same ids are sent again. The server then either stores or refuses them.
+"""
 
 from __future__ import annotations
 
+import copy
+import json
+import os
 import time
+from collections import deque
+from contextlib import suppress
 
-from dibs.brokers.postgres import enqueueing
+from dibs.brokers.postgres import enqueueing, errors
+from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
-from dibs.brokers.postgres.errors import ConnectionLost
-from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
-from dibs.brokers.sql.gate import parking
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.errors import BrokerError, BrokerUnavailable, HandoverUncertain, JobExists
+from dibs.errors import BrokerError, HandoverUncertain, JobExists
 
-#: A call is one JSON value, which the server limits to 256 MiB.
+#: A job is sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
 
-#: Seconds between two attempts. The first one is repeated at once.
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
+#: Seconds before each attempt after the second.
+_PAUSE = 0.1
+# Served by the index of the ids.
+_ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
+
+
+class _Call:
+    """A send that any thread may pass to the server."""
+
+    __slots__ = ("answer", "jobs", "skew")
+
+    def __init__(self, jobs: NewJobs) -> None:
+        self.jobs = jobs
+        self.answer: str | Exception | None = None
+        #: What was added to the jobs' times.
+        self.skew = 0
 
 
 class Producer:
@@ -27,43 +47,104 @@ class Producer:
     def __init__(self, database: Database, shared: SharedSession) -> None:
         self._database = database
         self._shared = shared
+        #: Per process, so that a forked child does not send its parent's calls.
+        self._waiting: dict[int, deque[_Call]] = {}
 
     def send(self, jobs: NewJobs) -> None:
-        """See `Broker.send`. If the server was reached before, it has `handover_timeout` to come back."""
-        left = self._database.timeout
-        deadline, pause, is_uncertain = time.monotonic() + left, 0.0, False
+        """See `Broker.send`. The server has `handover_timeout` to come back."""
+        left, pause = self._database.timeout, 0.0
+        deadline = time.monotonic() + left
+        unanswered: list[_Call] = []
+        store = self._store_together if enqueueing.is_one_statement(jobs) else self._store_alone
         while True:
+            call = _Call(jobs)
             try:
-                with self._shared.lend(left) as session:
-                    self._store(session, jobs)
+                store(call, left)
             except BrokerError as error:
-                if is_uncertain and isinstance(error, JobExists) and set(error.ids) == set(jobs.ids):
-                    return  # by the attempt whose answer was lost
-                is_uncertain = is_uncertain or (isinstance(error, ConnectionLost) and error.is_uncertain)
+                if isinstance(error, errors.ConnectionLost) and error.is_uncertain:
+                    unanswered.append(call)
                 left = deadline - time.monotonic() - pause
-                if left <= 0 or not isinstance(error, BrokerUnavailable) or not self._database.installation:
-                    if is_uncertain and not isinstance(error, JobExists):
-                        raise HandoverUncertain(
-                            f"{error} The jobs may or may not be stored. Enqueue them again with the same ids.",
-                            ids=jobs.ids,
-                        ) from error
-                    raise
+                if left <= 0 or not self._database.is_outage(error):
+                    if not unanswered:
+                        raise
+                    self._resolve(error, unanswered)
+                    return
             else:
                 return
             time.sleep(pause)
-            pause = min(max(2 * pause, _FIRST_PAUSE), _LONGEST_PAUSE)
+            pause = _PAUSE
 
-    def _store(self, session: PostgresSession, jobs: NewJobs) -> None:
-        database, connection = self._database, session.connection
-        if jobs.plain or not parking.gated_ids(jobs.messages):
-            call = enqueueing.encode(jobs, skew=database.clock.skew, queues=jobs.queues, notify=database.may_notify)
-            answer = connection.execute(enqueueing.ENQUEUE, (call,))
-            connection.commit()
-            enqueueing.check(answer.fetchone()[0], jobs, database.location)
-            return
+    def _store_together(self, call: _Call, timeout: float) -> None:
+        waiting = self._waiting.setdefault(os.getpid(), deque())
+        waiting.append(call)
         try:
-            with transaction(session, is_enqueue=True) as changing:
-                changing.add_queues(jobs.queues)
-                changing.enqueue([jobs])
-        except session.jobs.faults as fault:
-            raise Transaction(connection, session.jobs).explain(fault, jobs, database.location) from fault
+            with self._shared.lend(timeout) as session:
+                if call.answer is None:
+                    self._send_all(session.connection, waiting)
+        except BaseException as error:  # noqa: BLE001 -- raised again
+            try:
+                waiting.remove(call)
+            except ValueError:  # another thread has taken it, so that thread's answer counts
+                if not isinstance(error, BrokerError):
+                    raise
+            else:
+                raise
+        if call.answer is None:
+            raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
+        if isinstance(call.answer, Exception):
+            raise call.answer
+        enqueueing.check(call.answer, call.jobs, self._database.location)
+
+    def _send_all(self, connection: PostgresConnection, waiting: deque[_Call]) -> None:
+        """Give each waiting call its answer. A taken id refuses only its own call."""
+        skew, may_notify, sent = self._database.clock.skew, self._database.may_notify, []
+        try:
+            with connection.transaction(), suppress(IndexError):
+                while call := waiting.popleft():
+                    call.skew = skew
+                    try:
+                        text = enqueueing.encode(call.jobs, skew=skew, queues=call.jobs.queues, notify=may_notify)
+                    except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
+                        call.answer = error
+                    else:
+                        sent.append((call, connection.execute(enqueueing.ENQUEUE, (text,))))
+        except BrokerError as error:
+            for call, _ in sent:
+                call.answer = error if len(sent) == 1 else copy.copy(error)
+        else:
+            for call, cursor in sent:
+                (call.answer,) = cursor.fetchone()
+
+    def _store_alone(self, call: _Call, timeout: float) -> None:
+        jobs = call.jobs
+        with self._shared.lend(timeout) as session:
+            call.skew = self._database.clock.skew
+            try:
+                with transaction(session, is_enqueue=True) as changing:
+                    changing.add_queues(jobs.queues)
+                    changing.enqueue([jobs])
+            except session.jobs.faults as fault:
+                refusal = Transaction(session.connection, session.jobs).explain(fault, jobs, self._database.location)
+                raise refusal from fault
+
+    def _resolve(self, error: BrokerError, unanswered: list[_Call]) -> None:
+        """Return if the last attempt failed only because an unanswered one has stored the jobs. Otherwise raise."""
+        jobs = unanswered[0].jobs
+        if isinstance(error, JobExists):
+            own = {
+                (job.id, job.enqueued and job.enqueued + call.skew) for call in unanswered for job in jobs.messages
+            }
+            try:
+                with self._shared.lend() as session:
+                    found = session.connection.execute(_ENQUEUED, (json.dumps(error.ids),)).fetchall()
+            except BrokerError as failure:
+                error = failure
+            else:
+                if own.issuperset(found) and len(set(jobs.ids)) == len(jobs.ids):
+                    return
+                raise error
+        raise HandoverUncertain(
+            f"The jobs may or may not be stored in {self._database.location}, because the answer to their commit was "
+            f"lost. Enqueue them again with the same ids. The last attempt failed with: {error}",
+            ids=jobs.ids,
+        ) from error

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.session import PostgresSession
-from dibs.errors import BrokerBusy
+from dibs.errors import BrokerBusy, BrokerError
+from dibs.system.locks import is_held
+
+#: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
+#: dropped it silently, and then the call itself would time out without knowing its outcome.
+_TRUST, _TRIAL = 10.0, 2.0
+#: Seconds between two attempts to connect.
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
 
 class SharedSession:
@@ -18,49 +27,39 @@ class SharedSession:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._session: PostgresSession | None = None
+        self._tried = 0.0
         #: Per process, as a fork may happen while another thread holds it.
         self._locks: dict[int, threading.RLock] = {}
 
     @contextmanager
     def lend(self, timeout: float | None = None) -> Iterator[PostgresSession]:
-        """Lend the session to the calling thread.
+        """Lend the session to the calling thread. Wait for other threads, and for a server that is down or full.
 
         A nested call gets a connection of its own. It may come from a signal handler, in the middle of a round trip.
 
         Args:
-            timeout: the most seconds for each wait. Default: the database's.
+            timeout: the most seconds to wait. Default: the database's.
         """
         lock = self._lock()
         timeout = self._database.timeout if timeout is None else timeout
-        if _is_held(lock):
-            session = PostgresSession(self._database, self._database.connect(timeout=timeout))
-            try:
-                yield session
-            finally:
-                session.connection.close()
+        if is_held(lock):
+            with closing(self._database.connect(timeout=timeout)) as connection:
+                yield PostgresSession(self._database, connection)
             return
-        if not lock.acquire(timeout=min(timeout, threading.TIMEOUT_MAX)):
-            raise BrokerBusy(
-                f"Other threads have used the connection to {self._database.location} for {timeout:g} s: nothing was "
-                "stored. The server is slow or unreachable. Try again later."
-            )
+        session = self._acquire(lock, timeout)
         try:
-            if self._session is None or not self._session.connection.is_usable():
-                self._disconnect()
-                self._session = PostgresSession(self._database, self._database.connect(timeout=timeout))
-            self._session.connection.timeout = self._database.patience(timeout)
-            yield self._session
+            yield session
         finally:
             lock.release()
 
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""
-        return _is_held(self._lock())
+        return is_held(self._lock())
 
     def close(self) -> None:
         """Disconnect, after the call that another thread is making."""
         lock = self._lock()
-        if not _is_held(lock) and lock.acquire(timeout=min(self._database.timeout, threading.TIMEOUT_MAX)):
+        if not is_held(lock) and lock.acquire(timeout=self._database.timeout):
             try:
                 self._disconnect()
             finally:
@@ -70,11 +69,47 @@ class SharedSession:
         pid = os.getpid()
         return self._locks.get(pid) or self._locks.setdefault(pid, threading.RLock())
 
+    def _acquire(self, lock: threading.RLock, timeout: float) -> PostgresSession:
+        """Return an open session with the lock held. The lock is free between attempts."""
+        deadline, pause = time.monotonic() + timeout, _FIRST_PAUSE
+        while lock.acquire(timeout=max(0, deadline - time.monotonic())):
+            try:
+                return self._open(max(0, deadline - time.monotonic()))
+            except BaseException as error:
+                lock.release()
+                is_passing = isinstance(error, BrokerError) and self._database.is_outage(error)
+                if not is_passing or time.monotonic() + pause >= deadline:
+                    raise
+            time.sleep(pause)
+            pause = min(2 * pause, _LONGEST_PAUSE)
+        raise BrokerBusy(
+            f"Another thread is still waiting for {self._database.location}: nothing was stored. The server is slow "
+            "or unreachable. Try again later."
+        )
+
+    def _open(self, timeout: float) -> PostgresSession:
+        session = self._session
+        if session is None or not self._is_usable(session):
+            self._disconnect()
+            session = self._session = PostgresSession(self._database, self._database.connect(timeout=timeout))
+            self._tried = time.monotonic()
+        session.connection.timeout = self._database.patience(timeout)
+        return session
+
+    def _is_usable(self, session: PostgresSession) -> bool:
+        connection = session.connection
+        if not connection.is_usable():
+            return False
+        if time.monotonic() - self._tried >= _TRUST:
+            connection.timeout = _TRIAL
+            try:
+                self._database.read_clock(connection)
+            except ConnectionLost:
+                return False
+            self._tried = time.monotonic()
+        return True
+
     def _disconnect(self) -> None:
         session, self._session = self._session, None
         if session is not None:
             session.connection.close()
-
-
-def _is_held(lock: threading.RLock) -> bool:
-    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from dibs.errors import BrokerBusy
+from dibs.system.locks import is_held
 
 #: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.
 TIMEOUT = 0.25
@@ -48,11 +49,6 @@ _own_connections: weakref.WeakValueDictionary[int, OwnConnection] = weakref.Weak
 
 class Deadlock(BrokerBusy):
     """The calling thread holds the write lock. Other threads' sends are not affected."""
-
-
-def is_held(lock: threading.RLock) -> bool:
-    """Tell whether the calling thread holds `lock`."""
-    return bool(lock._is_owned())  # type: ignore[attr-defined]  # noqa: SLF001 -- as threading.Condition does
 
 
 def refuse_reentry(lock: threading.RLock) -> None:

@@ -13,11 +13,11 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.brokers.sql.engine import CAPABILITIES, Engine, WorkerSession
+from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import caller_transaction, diagnostics
 from dibs.brokers.sqlite.database import OpenDatabase
-from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, is_held, refuse_deadlock
+from dibs.brokers.sqlite.deadlocks import TIMEOUT, blocks_wal, refuse_deadlock
 from dibs.brokers.sqlite.group_commit import PendingWrite
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.session import SqliteSession
@@ -28,7 +28,7 @@ from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import Ending
 from dibs.model.facts import Facts
 from dibs.model.url import Address
-from dibs.system.locks import try_lock
+from dibs.system.locks import is_held, try_lock
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
@@ -108,11 +108,7 @@ class SqliteEngine(Engine):
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
         """See `Engine.consume`."""
-        return SqlConsumer(self.join(queues), queues, prefix=prefix)
-
-    def join(self, queues: Sequence[str]) -> WorkerSession:
-        """Register a worker."""
-        return self._open().join(queues)
+        return SqlConsumer(self._open().join(queues), queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
         """See `Engine.watch`."""
