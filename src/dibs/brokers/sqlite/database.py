@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from dibs.brokers.sqlite.deadlocks import is_held, refuse_reentry
+from dibs.brokers.sqlite.deadlocks import refuse_reentry
 from dibs.brokers.sqlite.group_commit import GroupCommit
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.results import ResultWaiter, Waiters
@@ -16,6 +16,7 @@ from dibs.brokers.sqlite.store import Store
 from dibs.brokers.sqlite.worker_session import SqliteWorkerSession
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
+from dibs.system.locks import is_held
 
 
 class OpenDatabase:
