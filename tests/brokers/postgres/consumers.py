@@ -1,0 +1,56 @@
+"""What the tests of workers on PostgreSQL share."""
+
+import math
+from collections import Counter
+
+import pytest
+
+from dibs.brokers.postgres import liveness, wakeups
+from tests.support.waiting import job, receive, until
+
+HOUR = 3600.0
+
+
+@pytest.fixture(name="long_lease")
+def long_lease_fixture(monkeypatch):
+    """No lease runs out and no heartbeat is due during the test, however busy the machine is."""
+    monkeypatch.setattr(liveness, "LEASE", HOUR)
+
+
+@pytest.fixture(name="no_polling")
+def no_polling_fixture(monkeypatch):
+    """A consumer that has found no job looks again only when it is woken."""
+    monkeypatch.setattr(wakeups.Polling, "plan", lambda polling, _: setattr(polling, "due", math.inf))
+
+
+@pytest.fixture(name="let_judge")
+def let_judge_fixture(monkeypatch):
+    """Return a function that waits until the newest worker has looked for dead workers often enough to act."""
+    looks = Counter()
+    look = liveness.Membership._look
+
+    def count(membership):
+        has_recovered = look(membership)
+        looks[membership.identity.id] += 1
+        return has_recovered
+
+    def let_judge(world):
+        ((judge,),) = world.sql("SELECT max(id) FROM dibs.dibs_workers")
+        before = looks[judge]
+        until(lambda: looks[judge] >= before + 3)
+
+    monkeypatch.setattr(liveness.Membership, "_look", count)
+    monkeypatch.setattr(liveness, "_LOOK_EVERY", 0.02)
+    return let_judge
+
+
+def hold(world, *, port=None):
+    """Return a new consumer of the queue "a", and the delivery of a new job that it holds."""
+    world.open().send([job("a")])
+    consumer = world.open(world.url_for(port=port)).consume(["a"], limit=1)
+    (delivery,) = receive(consumer, 1)
+    return consumer, delivery
+
+
+def status(world, delivery):
+    return world.open().ledger.job(delivery.message.id).status
