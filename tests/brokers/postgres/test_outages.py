@@ -129,6 +129,7 @@ def test_a_worker_waits_for_a_free_connection(postgres_world, caplog):
     postgres_world.sql(f"{limit} 0")
     postgres_world.sql("SELECT pg_terminate_backend(unnest(%s::int[]), 60000)", [postgres_world.backends()])
     consumer.settle([(delivery, Done())])
+    assert consumer.receive(0) == []
     until(lambda: "limit of connections" in caplog.text)
 
     postgres_world.sql(f"{limit} -1")

@@ -75,7 +75,9 @@ class PostgresConsumer:
         return self._mailbox.for_owner.fileno()
 
     def timeout(self) -> float | None:
-        """Return the seconds until the lease runs out, which changes `lost`. The thread keeps all other times."""
+        """Return 0 after a settle, or the seconds until the lease runs out, which changes `lost`."""
+        if self._mailbox.has_outcomes:
+            return 0.0
         left = self._mailbox.lease_end - time.monotonic()
         return left if 0 < left < math.inf else None
 

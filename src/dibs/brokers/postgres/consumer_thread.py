@@ -16,11 +16,11 @@ from collections.abc import Mapping, Sequence
 from dibs.brokers.postgres import liveness
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.mailbox import Mailbox, Requests
+from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.scheduler import SqlScheduler
-from dibs.brokers.sql.settlement import Receipt
+from dibs.brokers.sql.settlement import Receipt, is_plain
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
@@ -50,7 +50,7 @@ class ConsumerThread:
         self._in_doubt: set[Receipt] = set()
         self._next_comparison = math.inf
         self._session = self._connect_first()
-        self._consumer = SqlConsumer(self._session, queues, prefix=prefix)
+        self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
         self._limits: Mapping[str, int] | None = None
         self._status: WorkerInfo | None = None
         self._scheduler: SqlScheduler | None = None
@@ -112,13 +112,11 @@ class ConsumerThread:
                 self._back_off(error)
 
     def _turn(self) -> None:
-        mailbox, session, polling = self._mailbox, self._session, self._polling
+        mailbox, polling = self._mailbox, self._polling
         if (limits := mailbox.limits) is not self._limits and limits is not None:
             self._consumer.declare_limits(limits)
             self._limits = limits
-        if self._requests.outcomes:
-            polling.hurry()  # they may have freed keys, or made jobs ready
-        self._record()
+        self._exchange()
         self._run_schedules()
         room = mailbox.room
         if room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
@@ -129,13 +127,29 @@ class ConsumerThread:
             self._consumer.show(status)
             self._status = status
         self._keep_lease()
-        if session.read_news():
-            polling.hurry()
+        self._read_news()
         may_have_work = time.monotonic() >= polling.due
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures = 0
         self._wait(polls=bool(mailbox.room) or not may_have_work)
+
+    def _exchange(self) -> None:
+        """Record the outcomes. If they are plain, claim in the same round trip."""
+        mailbox, consumer = self._mailbox, self._consumer
+        if self._requests.notes or not is_plain(self._requests.outcomes):
+            self._record()
+            self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+        if not (room := mailbox.room) or not mailbox.is_in_background:
+            self._record()
+            return
+        consumer.send_claims(room)
+        self._record()
+        if claimed := consumer.collect_claims():
+            mailbox.put(claimed)
+            self._polling.hurry()
+            self._polling.plan(math.inf)
+            consumer.look_around()
 
     def _record(self) -> None:
         """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""
@@ -197,7 +211,11 @@ class ConsumerThread:
             timeout = min(timeout, mailbox.next_schedule_poll - now)
         if timeout > 0:
             poll_for(mailbox.for_thread, session).poll(timeout * 1000)
-        if session.read_news():
+        self._read_news()
+
+    def _read_news(self) -> None:
+        if queues := self._session.read_news():
+            self._consumer.expect(queues)
             self._polling.hurry()
 
     def _reconnect(self) -> None:
@@ -213,7 +231,9 @@ class ConsumerThread:
             recorded = self._in_doubt - held
             self._requests.outcomes = [each for each in self._requests.outcomes if each[0].receipt not in recorded]
         self._in_doubt = set()
-        self._consumer = self._consumer.continued_on(session, held)
+        consumer = PipeliningConsumer(session, self._queues, prefix=self._prefix)
+        consumer.succeed(self._consumer, held)
+        self._consumer = consumer
         self._limits = self._status = self._scheduler = None
         # The last connection may still deliver a claim to the server.
         self._next_comparison = time.monotonic() + liveness.LEASE
@@ -234,6 +254,7 @@ class ConsumerThread:
                 self._next_warning = time.monotonic() + _WARN_EVERY
                 _LOG.warning("No connection to PostgreSQL; trying again. error=%s", error)
         else:
+            self._next_comparison = 0.0  # a part of a claim may have been committed
             if self._failures > 1 or not isinstance(error, BrokerBusy):  # the loser of a deadlock just tries again
                 mailbox.fail(error)
             self._keep_lease_despite_errors()

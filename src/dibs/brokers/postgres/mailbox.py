@@ -85,8 +85,14 @@ class Mailbox:
             requests.number += 1
             for delivery, _ in outcomes:
                 self._taken.pop(delivery.receipt, None)
-            self._wake_thread()
+            if not (outcomes and self.is_in_background):  # otherwise `take` follows, so that a claim joins them
+                self._wake_thread()
             return requests.number
+
+    @property
+    def has_outcomes(self) -> bool:
+        """Whether outcomes wait for the next `take` to wake the thread."""
+        return bool(self._requests.outcomes) and not self._is_thread_woken
 
     def ask(self, limit: int) -> int:
         """Ask for one claim, and return a number for `wait`. The next `take` withdraws the request."""
@@ -97,6 +103,8 @@ class Mailbox:
     def wait(self, number: int, timeout: float) -> bool:
         """Wait until the thread has handled a post, or has failed to. False: the time ran out."""
         with self._changed:
+            if self._requests.outcomes:
+                self._wake_thread()
             return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
 
     def take(self, limit: int) -> list[Delivery]:
@@ -105,22 +113,20 @@ class Mailbox:
             if self._is_owner_woken:
                 self._is_owner_woken = False
                 self.for_owner.clear()
-            had_room, self._room = self._room > 0, 0
             if (error := self._error) is not None:
+                self._room = 0
                 self._error = error if self._has_stopped else None
                 raise error
             taken: list[Delivery] = []
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
                 self._taken |= {each.receipt: each for each in taken}
-                if surplus:
-                    self._requests.outcomes += [(each, Released()) for each in surplus]
-                    self._wake_thread()
+                self._requests.outcomes += [(each, Released()) for each in surplus]
             self._is_hungry = len(taken) < limit
-            if self.is_in_background:
-                self._room = max(0, limit - len(taken) - len(self._arrived))
-                if self._room and not had_room:
-                    self._wake_thread()
+            had_room = self._room > 0
+            self._room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
+            if self._requests.outcomes or (self._room and not had_room):
+                self._wake_thread()
             return taken
 
     def take_refused(self) -> list[Delivery]:
@@ -150,7 +156,8 @@ class Mailbox:
     @property
     def room(self) -> int:
         """How many jobs the thread may claim."""
-        return 0 if self.is_closing else self._room
+        with self._changed:
+            return 0 if self.is_closing else self._room
 
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""

@@ -22,7 +22,7 @@ _SHORTEST, _USUAL, _LONGEST = 0.002, 0.2, 1.0
 _LONG_IDLE = 60.0
 
 _WAKE = "SELECT dibs_wake_1(queue) FROM unnest(CAST(? AS text[])) AS queue"
-_WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
+WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
 TELL = "SELECT pg_notify('dibs', ?)"
 
 
@@ -31,7 +31,7 @@ def notify(connection: Connection, changes: Changes) -> None:
     if queues := {queue for queues, _ in changes.wakeups for queue in queues}:
         connection.execute(_WAKE, (list(queues),))
     if changes.ended:
-        connection.execute(_WAKE_WAITERS)
+        connection.execute(WAKE_WAITERS)
     if changes.cancelling:
         connection.execute(TELL, (CANCEL,))
 

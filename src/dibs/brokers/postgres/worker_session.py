@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Sequence
+import time
+from collections.abc import Collection, Sequence
 
-from dibs.brokers.postgres import errors, liveness, wakeups
+from dibs.brokers.postgres import liveness, wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.liveness import Identity, Membership
 from dibs.brokers.postgres.session import PostgresSession
@@ -16,10 +17,9 @@ from dibs.brokers.sql.workers import Worker, receipts_of
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.message import Delivery
 
-#: The SQLSTATE with which a claim refuses a worker that has no row.
-_NO_WORKER = "P0002"
+#: Seconds between two notifications of ends. A caller keeps looking for longer than that after each.
+_ANNOUNCE_EVERY = 0.01
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
@@ -50,7 +50,8 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         except BaseException:
             connection.close()
             raise
-        self._payloads = {wakeups.WORK + queue for queue in queues}
+        self._queues = {wakeups.WORK + queue: queue for queue in queues}
+        self._next_announcement = 0.0
         self._uncounted: set[Begun] = set()
         self.id = self.membership.identity.id
         self.is_open = True
@@ -63,14 +64,14 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         """Return infinity: the consumer's thread follows `Membership.timeout`."""
         return math.inf
 
-    def read_news(self) -> bool:
-        """Consume the notifications. True: one of the worker's queues has work."""
+    def read_news(self) -> list[str]:
+        """Consume the notifications, and return those of the worker's queues that have work."""
         if not (payloads := {payload for _, payload in self._connection.notifications()}):
-            return False
+            return []
         if wakeups.JOINED in payloads:
             self.membership.expect_peer()
         self.membership.has_cancels |= wakeups.CANCEL in payloads
-        return not payloads.isdisjoint(self._payloads)
+        return [self._queues[payload] for payload in payloads if payload in self._queues]
 
     def tend(self) -> bool:
         """Tell whether to look for cancel requests. The consumer's thread calls `Membership.tend`."""
@@ -88,15 +89,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         """Return True. This worker removes the dead, and after a restart of the server the others need time."""
         return True
 
-    def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:
-        """See `WorkerSession.claim`."""
-        try:
-            return write(limit, False)
-        except errors.Refused as error:
-            if error.sqlstate != _NO_WORKER:
-                raise
-            self._connection.close()
-            raise errors.lost(self._database.location, "the server took this worker for dead") from error
+    def announce_ends(self) -> None:
+        """Queue a notification for the callers that wait for results. It wakes every listener, so it is rare."""
+        if self._database.may_notify and (now := time.monotonic()) >= self._next_announcement:
+            self._next_announcement = now + _ANNOUNCE_EVERY
+            self._connection.execute(wakeups.WAKE_WAITERS)
 
     def requeue_strays(self, known: Collection[Receipt]) -> set[Receipt]:
         """Requeue the jobs that this worker holds without knowing it. Return those of `known` that it holds."""

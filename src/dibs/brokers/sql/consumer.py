@@ -6,7 +6,7 @@ import functools
 import json
 import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 
 from dibs.brokers.sql import cancels
 from dibs.brokers.sql.engine import WorkerSession
@@ -21,7 +21,7 @@ from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
-from dibs.model.message import Delivery, now_ms
+from dibs.model.message import Delivery
 from dibs.outcome import ERROR_BYTES, Dead, Done, RetryIn
 from dibs.schedules.members import Member
 
@@ -70,12 +70,10 @@ class SqlConsumer:
         """The receipts of the deliveries that are claimed and not settled."""
         return self._held.keys()
 
-    def continued_on(self, session: WorkerSession, held: Collection[Receipt]) -> SqlConsumer:
-        """Return this consumer's successor after a lost connection. It keeps the deliveries that are `held`."""
-        successor = SqlConsumer(session, self._queues, prefix=self._prefix)
-        successor._claims = self._claims
-        successor._held = {receipt: self._held[receipt] for receipt in held}
-        return successor
+    def succeed(self, earlier: SqlConsumer, held: Collection[Receipt]) -> None:
+        """Continue for a consumer that has lost its connection, with those of its deliveries that are `held`."""
+        self._claims = earlier._claims
+        self._held = {receipt: earlier._held[receipt] for receipt in held}
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
@@ -102,7 +100,8 @@ class SqlConsumer:
         if self._has_room:
             wait = min(wait, _POLL, self._pruner.timeout())
             if self._due is not None:
-                wait = min(wait, max(0.0, (self._due * 1_000_000 - message.clock.time_ns()) / 1e9))
+                due = self._due - self._session.jobs.skew
+                wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
         return wait
 
     def receive(self, limit: int) -> list[Delivery]:
@@ -200,17 +199,22 @@ class SqlConsumer:
         """Look into the queues, and open a write transaction only if they have a job."""
         if self._undeclared:
             self._declare()
+        ready, due = self._look()
+        if not (ready or self._claimer.queues):
+            return []
+        return self._session.claim(functools.partial(self._take, ready, due), limit)
+
+    def _look(self) -> tuple[list[str], list[str]]:
+        """Return the queues that have plain jobs to claim, and those among them that have due ones."""
         with self._session.read():
             heads = self._session.jobs.peek(self._connection, self._queues_json)
-            now = now_ms()
+            now = self._session.jobs.now()
             times = self._claimer.look(heads, now)
         due = [head.queue for head in heads if head.due is not None and head.due <= now]
         ready = [head.queue for head in heads if head.has_ready or head.queue in due]
         times += [head.due for head in heads if head.due is not None and head.due > now]
         self._due = min(times, default=None)
-        if not (ready or self._claimer.queues):
-            return []
-        return self._session.claim(functools.partial(self._take, ready, due), limit)
+        return ready, due
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
         """Promote the due jobs of the queues `due`, then claim from the queues `ready` and from the gate."""
@@ -246,7 +250,7 @@ class SqlConsumer:
         lost = [each for each, _ in outcomes if not self._is_mine(each)] if len(mine) < len(outcomes) else []
         if not mine:
             return lost
-        with transaction(session, self._prefix, size=_size(mine)) as changing:
+        with self._settling(mine) as changing:
             recorded = changing.settle(mine, self._name)
             # Before the wake-ups, after which these workers no longer count as idle.
             rivals = [
@@ -262,6 +266,9 @@ class SqlConsumer:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
         self._pruner.settled += len(mine)
         return lost + recorded.lost
+
+    def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
+        return transaction(self._session, self._prefix, size=_size(outcomes))
 
     def _new_receipt(self) -> int:
         self._claims += 1

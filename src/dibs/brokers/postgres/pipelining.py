@@ -1,0 +1,99 @@
+"""The shared consumer with fewer round trips: plain jobs need no transaction, and a claim travels with a settle.
+
+    consumer.send_claims(room)  # only queued
+    consumer.settle(outcomes)  # one round trip for both
+    deliveries = consumer.collect_claims()
+
+No row lock outlives such a round trip, so a worker that freezes in between blocks nobody.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+
+from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.settlement import Settled, is_plain
+from dibs.brokers.sql.transitions import Transaction
+from dibs.model.message import Delivery
+
+#: Seconds for which claims go on without a look into all queues. A unique or limited job, or one that no notification
+#: announced, can wait that long behind a stream of plain jobs.
+_LOOK_LASTS = 0.1
+
+
+class PipeliningConsumer(SqlConsumer):
+    """See `SqlConsumer`."""
+
+    _session: PostgresWorkerSession
+
+    def __init__(self, session: PostgresWorkerSession, queues: Sequence[str], *, prefix: str) -> None:
+        super().__init__(session, queues, prefix=prefix)
+        #: The queues that probably have plain jobs, in the order of their turns.
+        self._promising: list[str] = []
+        self._next_look = 0.0
+        #: The queue, receipt and limit of each claim that is queued.
+        self._sent: list[tuple[str, int, int]] = []
+
+    def expect(self, queues: Iterable[str]) -> None:
+        """Take note of queues for which work was announced."""
+        self._promising += [queue for queue in queues if queue not in self._promising]
+
+    def send_claims(self, limit: int) -> None:
+        """Queue claims of at most `limit` plain jobs, unless the gate must have its turn. Shares are equal."""
+        self._sent = []
+        if self._claimer.queues or not self._promising:
+            return
+        queues, receipt = self._promising[:limit], self._new_receipt()
+        share, rest = divmod(limit, len(queues))
+        self._sent = [(queue, receipt, share + (place < rest)) for place, queue in enumerate(queues)]
+        for claim in self._sent:
+            self._session.jobs.claim_next(self._connection, *claim)
+
+    def collect_claims(self) -> list[Delivery]:
+        """Return the jobs that `send_claims` has asked for."""
+        sent, self._sent = self._sent, []
+        claiming = Transaction(self._connection, self._session.jobs, self._prefix)
+        got: list[Delivery] = []
+        for queue, receipt, share in sent:
+            taken = claiming.claim(queue, receipt, share)
+            self._promising.remove(queue)
+            if len(taken) == share:
+                self._promising.append(queue)
+            got += taken
+        if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
+            self._promising.append(self._promising.pop(0))
+        self._held |= {each.receipt: each for each in got}
+        return got
+
+    def look_around(self) -> None:
+        """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
+        if time.monotonic() >= self._next_look:
+            self._look()
+
+    def _look(self) -> tuple[list[str], list[str]]:
+        ready, due = super()._look()
+        self._promising = [queue for queue in self._promising if queue in ready]
+        self.expect(ready)
+        self._next_look = time.monotonic() + _LOOK_LASTS
+        return ready, due
+
+    def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
+        if self._claimer.queues:
+            return super()._take(ready, due, limit, is_reduced)
+        got: list[Delivery] = []
+        while self._promising and len(got) < limit:
+            self.send_claims(limit - len(got))
+            got += self.collect_claims()
+        return got
+
+    def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
+        return self._settling_at_once() if is_plain(outcomes) else super()._settling(outcomes)
+
+    @contextmanager
+    def _settling_at_once(self) -> Iterator[Transaction]:
+        with self._session.read():
+            self._session.announce_ends()
+            yield Transaction(self._connection, self._session.jobs, self._prefix)
