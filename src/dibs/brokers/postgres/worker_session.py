@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from collections.abc import Collection, Sequence
@@ -13,7 +14,7 @@ from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sql.workers import Worker, receipts_of
+from dibs.brokers.sql.workers import Worker, read_all, receipts_of
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
 from dibs.ledger.snapshot import WorkerInfo
@@ -88,6 +89,10 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     def is_alive(self, worker: Worker) -> bool:  # noqa: ARG002
         """Return True. This worker removes the dead, and after a restart of the server the others need time."""
         return True
+
+    def has_idle_worker(self, queue: str) -> bool:
+        """Tell whether another worker consumes this queue. The server does not know whether that worker is idle."""
+        return any(each.id != self.id and queue in json.loads(each.queues) for each in read_all(self._connection))
 
     def announce_ends(self) -> None:
         """Queue a notification for the callers that wait for results. It wakes every listener, so it is rare."""

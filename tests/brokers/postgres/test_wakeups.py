@@ -1,0 +1,106 @@
+"""Notifications wake workers at once without making commits wait, and polling finds what they leave out."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs.brokers.postgres import wakeups
+from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture  # noqa: F401
+from tests.conformance.asking import cancel_what_is_asked
+from tests.support.waiting import TIMEOUT, job, receive, until
+
+pytestmark = pytest.mark.usefixtures("long_lease")
+
+
+def heard_before_a_last_word(world, listener):
+    world.sql("NOTIFY dibs, 'last'")
+    heard = []
+    for notification in listener.notifies(timeout=TIMEOUT):
+        if notification.payload == "last":
+            break
+        heard.append(notification.payload)
+    return heard
+
+
+@pytest.fixture
+def listener(postgres_world):
+    postgres_world.open().send([job("a")])
+    with closing(postgres_world.connect()) as connection:
+        connection.execute("LISTEN dibs")
+        yield connection
+
+
+@pytest.mark.usefixtures("no_polling")
+@pytest.mark.parametrize("is_in_background", [False, True])
+def test_an_enqueue_wakes_an_idle_worker(postgres_world, is_in_background):
+    consumer = postgres_world.open().consume(["a", "b"], limit=1)
+    assert consumer.receive(1) == []
+    if is_in_background:
+        consumer.run_in_background()
+
+    postgres_world.open().send([message := job("b")])
+
+    assert [each.message.id for each in receive(consumer, 1)] == [message.id]
+
+
+def test_a_cancel_reaches_the_worker_between_its_heartbeats(postgres_world):
+    consumer, delivery = hold(postgres_world)
+
+    postgres_world.open().cancel([delivery.message.id])
+
+    assert cancel_what_is_asked(consumer, [delivery], within=TIMEOUT) == [delivery.message.id]
+
+
+def test_of_the_transactions_that_begin_together_one_notifies_and_none_waits(postgres_world, listener):
+    with closing(postgres_world.connect(autocommit=False)) as second, closing(postgres_world.connect()) as first:
+        (slot,) = second.execute("SELECT floor(date_part('epoch', now()) * 100)::bigint % 1000000").fetchone()
+        first.execute("SELECT pg_advisory_lock(hashtext('dibsqa'), %s::integer)", [slot])
+
+        second.execute("SELECT dibs.dibs_wake_1('a'), dibs.dibs_wake_1('b')")
+        second.commit()
+
+    assert heard_before_a_last_word(postgres_world, listener) == ["qb"]
+
+
+def test_a_long_transaction_takes_one_lock_and_notifies_once(postgres_world, listener):
+    with closing(postgres_world.connect(autocommit=False)) as caller:
+        for _ in range(3):
+            caller.execute("SELECT dibs.dibs_wake_1('a'), pg_sleep(0.011)")
+
+        locks = caller.execute("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()")
+        assert locks.rowcount == 1
+        caller.commit()
+
+    assert heard_before_a_last_word(postgres_world, listener) == ["qa"]
+
+
+def test_with_notify_off_nothing_notifies_and_polling_finds_the_job(postgres_world, listener):
+    broker = postgres_world.open(postgres_world.url + "?notify=off")
+    consumer = broker.consume(["b"], limit=1)
+    assert consumer.receive(1) == []
+    consumer.run_in_background()
+
+    broker.send([message := job("b")])
+    assert [each.message.id for each in receive(consumer, 1)] == [message.id]
+    broker.cancel([message.id])
+    consumer.close()
+
+    until(lambda: broker.ledger.job(message.id).status == "cancelled")
+    assert heard_before_a_last_word(postgres_world, listener) == []
+
+
+def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch):
+    now = 0.0
+    monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: now}))
+    polling, pauses = wakeups.Polling(), []
+
+    while now < 65:
+        polling.plan(3600.0)
+        pauses.append(round(polling.due - now, 3))
+        now = polling.due
+    polling.hurry()
+    polling.plan(3600.0)
+
+    assert pauses[:9] == [0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.2, 0.2]
+    assert pauses[-2:] == [1.0, 1.0]
+    assert polling.due == now + 0.002

@@ -1,0 +1,81 @@
+"""What a worker costs the server: connections, and round trips per job."""
+
+import math
+import signal
+
+import pytest
+
+from dibs.brokers.postgres import pipelining
+from dibs.brokers.sql import pruner
+from dibs.outcome import Done
+from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
+from tests.support.waiting import job, receive, until
+from tests.support.workers import Worker
+
+APP = """
+from dibs import Dibs, Every, Limit
+
+app = Dibs()
+
+@app.task(schedule=Every(seconds=1), limit=Limit("api", running=1))
+def tick():
+    return 7
+"""
+
+
+@pytest.fixture
+def no_upkeep(monkeypatch, long_lease):
+    monkeypatch.setattr(pruner, "_EVERY", math.inf)
+    monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
+
+
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+@pytest.mark.parametrize("queues", ["a", "abc"])
+def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues):
+    broker = postgres_world.open()
+    broker.send([job(queue) for queue in queues for _ in range(30)])
+    consumer = broker.consume(list(queues), limit=1)
+    (delivery,) = consumer.receive(1)
+    consumer.run_in_background()
+    connection = consumer._thread._session.connection
+    costs, served = [], []
+
+    for _ in range(21):
+        before = connection.round_trips
+        consumer.settle([(delivery, Done(b"1"))])
+        (delivery,) = receive(consumer, 1)
+        consumer._mailbox.wait(consumer._mailbox.post(), HOUR)  # until the turn has ended
+        costs.append(connection.round_trips - before)
+        served.append(delivery.message.queue)
+
+    assert costs.count(1) >= 19  # the first outcome of each minute and queue starts a count of the waiting jobs
+    assert [served.count(queue) for queue in queues] == [21 // len(queues)] * len(queues)
+
+
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+def test_an_idle_worker_gets_a_new_job_in_one_round_trip(postgres_world):
+    consumer = postgres_world.open().consume(["a"], limit=1)
+    assert consumer.receive(1) == []
+    consumer.run_in_background()
+    assert consumer.receive(1) == []
+    connection = consumer._thread._session.connection
+    before = connection.round_trips
+
+    postgres_world.open().send([job("a")])
+
+    assert len(receive(consumer, 1)) == 1
+    assert connection.round_trips == before + 1
+
+
+def test_a_worker_has_one_connection_whatever_it_does(postgres_world, tmp_path):
+    (tmp_path / "ticking.py").write_text(APP)
+    arguments = "ticking:app", "--url", postgres_world.url, "-p", "2"
+
+    with Worker(*arguments, directory=tmp_path / "logs", env={}, cwd=tmp_path) as worker:
+        worker.wait_ready()
+        until(lambda: postgres_world.sql("SELECT 1 FROM dibs.dibs_jobs WHERE state = 4"))
+
+        until(lambda: len(postgres_world.backends()) == 1)
+        worker.signal(signal.SIGTERM)
+        assert worker.wait() == 0
+    assert postgres_world.sql("SELECT id FROM dibs.dibs_workers") == []
