@@ -32,6 +32,8 @@ _LOG = logging.getLogger("dibs.postgres")
 _BACKOFF = Backoff(first=0.05, limit=2.0)
 #: Seconds between two warnings about the same outage.
 _WARN_EVERY = 60.0
+#: Seconds between two readings of the server's clock.
+_CLOCK_EVERY = 10.0
 
 
 class ConsumerThread:
@@ -49,6 +51,7 @@ class ConsumerThread:
         #: The receipts of a settle that has not been answered.
         self._in_doubt: set[Receipt] = set()
         self._next_comparison = math.inf
+        self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         self._session = self._connect_first()
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
         self._limits: Mapping[str, int] | None = None
@@ -109,7 +112,15 @@ class ConsumerThread:
             except StoreGone:
                 raise
             except BrokerError as error:
+                if is_closing and not self._is_worth_waiting(error):
+                    _LOG.warning("A worker could not give back its jobs, others will take them over: error=%s", error)
+                    return
                 self._back_off(error)
+
+    def _is_worth_waiting(self, error: BrokerError) -> bool:
+        """Tell whether a worker that is closing must try again."""
+        is_passing = isinstance(error, BrokerUnavailable | BrokerBusy)
+        return is_passing and (not self._failures or bool(self._consumer.held))
 
     def _turn(self) -> None:
         mailbox, polling = self._mailbox, self._polling
@@ -131,7 +142,7 @@ class ConsumerThread:
         may_have_work = time.monotonic() >= polling.due
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
-        self._failures = 0
+        self._failures, self._next_warning = 0, 0.0
         self._wait(polls=bool(mailbox.room) or not may_have_work)
 
     def _exchange(self) -> None:
@@ -198,6 +209,9 @@ class ConsumerThread:
             self._polling.hurry()
         if membership.lease_end != self._mailbox.lease_end:
             self._mailbox.renew(membership.lease_end)
+        if time.monotonic() >= self._next_clock_reading:
+            self._database.read_clock(self._session.connection)
+            self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         if time.monotonic() >= self._next_comparison:
             self._session.requeue_strays(self._consumer.held)
             self._next_comparison = math.inf
@@ -239,7 +253,7 @@ class ConsumerThread:
         self._next_comparison = time.monotonic() + liveness.LEASE
         self._polling.hurry()
         self._mailbox.keep_only(held)
-        self._mailbox.outage, self._next_warning = None, 0.0
+        self._mailbox.outage = None
         if is_same:
             _LOG.info("Connected to PostgreSQL again. broker=%s", self._database.location)
         else:

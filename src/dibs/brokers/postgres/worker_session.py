@@ -133,7 +133,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self.membership.publish(status)
 
     def close(self) -> None:
-        """See `WorkerSession.close`. After an error, a new session can try again."""
+        """See `WorkerSession.close`."""
         self.is_open = False
         try:
             self.membership.leave()
