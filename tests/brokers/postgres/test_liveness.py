@@ -96,14 +96,23 @@ def test_a_worker_that_was_taken_for_dead_loses_its_job_and_joins_again(postgres
     (again,) = receive(judge, 1)
     postgres_world.open().send([later := job("a")])
 
-    assert holder.receive(1) == []
-    holder.show(snapshot("host:1"))  # sends a heartbeat
     assert [each.message.id for each in receive(holder, 1)] == [later.id]
     assert list(holder.lost()) == [delivery]
     with pytest.raises(ReceiptLost):
         holder.settle([(delivery, Done(b"1"))])
     assert (holder.lost(), again.returns, status(postgres_world, again)) == ((), 1, "running")
     assert postgres_world.sql("SELECT worker, running FROM dibs.dibs_limits") == [(3, 3)]
+
+
+def test_a_heartbeat_tells_a_busy_worker_that_it_was_taken_for_dead(postgres_world):
+    holder, delivery = hold(postgres_world)
+    judge = postgres_world.open().consume(["a"], limit=1)
+    end_first_lease(postgres_world)
+    assert len(receive(judge, 1)) == 1
+
+    holder.show(snapshot("host:1"))
+
+    assert list(holder.lost()) == [delivery]
 
 
 def test_a_worker_that_has_reconnected_judges_nobody_for_a_lease(postgres_world, let_judge):

@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from dibs.brokers.postgres import liveness
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.wakeups import Polling
@@ -34,6 +35,8 @@ _BACKOFF = Backoff(first=0.05, limit=2.0)
 _WARN_EVERY = 60.0
 #: Seconds between two readings of the server's clock.
 _CLOCK_EVERY = 10.0
+#: The SQLSTATE with which a claim refuses a worker that has no row.
+_TAKEN_FOR_DEAD = "P0002"
 
 
 class ConsumerThread:
@@ -73,9 +76,9 @@ class ConsumerThread:
             try:
                 session = PostgresWorkerSession(self._database, self._queues, None)
                 break
-            except BrokerUnavailable:
+            except BrokerError as error:
                 failures += 1
-                if (left := deadline - time.monotonic()) <= 0:
+                if (left := deadline - time.monotonic()) <= 0 or not self._database.is_outage(error):
                     raise
                 time.sleep(min(left, _BACKOFF.delay_after(failures)))
         if session.connection.is_pooled:
@@ -262,6 +265,8 @@ class ConsumerThread:
     def _back_off(self, error: BrokerError) -> None:
         mailbox = self._mailbox
         self._failures += 1
+        if isinstance(error, Refused) and error.sqlstate == _TAKEN_FOR_DEAD:
+            self._session.connection.close()
         if self._session.connection.is_closed:
             mailbox.outage = error
             if time.monotonic() >= self._next_warning:
