@@ -86,7 +86,7 @@ def not_connected(text: str, location: str) -> BrokerError | BadURL:
         return AccessRefused(
             f"{location} refused the login ({cause}). Check the user and password in {url_setting()}."
         )
-    if "connection is bad: invalid" in text or "invalid connection option" in text or "bad value" in text:
+    if any(part in text for part in ("is bad: invalid", "connection option", "bad value", "invalid port")):
         return BadURL(f"{location} has an invalid option: {cause}.")
     return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")
 

@@ -1,0 +1,105 @@
+"""The schema is created on first use, by any number of processes, and only where something is missing."""
+
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
+
+import pytest
+
+from dibs.brokers.postgres import installer
+from dibs.cli.main import main
+from dibs.errors import AccessRefused, BrokerBusy, StoreGone, StoreUnusable
+from dibs.outcome import Done
+from tests.support.waiting import job, receive, until
+
+ODD_NAME = "A \"b'; $$ $x$ \\ %s ? :c {d} dibs_é"
+ADDED_COLUMN = {"dibs_queues.added": ["ALTER TABLE dibs_queues ADD COLUMN added integer"]}
+
+
+def run_one_job(broker):
+    message = job("mail")
+    broker.send([message])
+    consumer = broker.consume(["mail"], limit=1)
+    (delivery,) = receive(consumer, 1)
+    consumer.settle([(delivery, Done())])
+    return delivery.message.id == message.id
+
+
+def test_processes_that_start_together_install_once(postgres_world):
+    brokers = [postgres_world.open() for _ in range(4)]
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda broker: broker.send([job("mail")]), brokers))
+
+    assert brokers[0].queues()[0].ready == 4
+    assert postgres_world.sql("SELECT version FROM dibs.dibs_meta") == [(installer.SCHEMA_VERSION,)]
+
+
+def test_a_role_that_may_create_nothing_works_after_the_administrators_script(postgres_world, capsys):
+    with postgres_world.node.role() as user:
+        url = f"{postgres_world.url_for(user=user)}?schema={quote(ODD_NAME)}"
+        broker = postgres_world.open(url)
+        with pytest.raises(AccessRefused, match=r"permission denied.*dibs schema"):
+            broker.send([job("mail")])
+
+        assert main(["schema", "--url", url]) == 0
+        script = capsys.readouterr().out
+        postgres_world.sql(script)
+        postgres_world.sql(script)
+
+        assert run_one_job(broker)
+        assert "secret" not in script
+        schemas = (
+            "SELECT DISTINCT nspname FROM pg_class, pg_namespace n WHERE n.oid = relnamespace AND relname ~ '^dibs'"
+        )
+        assert postgres_world.sql(schemas) == [(ODD_NAME,)]
+
+
+def test_the_command_says_that_other_brokers_need_no_sql(tmp_path, capsys):
+    assert main(["schema", "--url", f"sqlite:///{tmp_path}/a.db"]) == 2
+    assert "--url postgresql://" in capsys.readouterr().err
+
+
+def test_an_upgrade_that_waits_for_a_table_lets_others_work(postgres_world, monkeypatch):
+    old = postgres_world.open()
+    old.send([job("mail")])
+    known = installer.objects()
+    monkeypatch.setattr(installer, "objects", lambda: known | ADDED_COLUMN)
+    with ThreadPoolExecutor(1) as pool, postgres_world.connect(autocommit=False) as application:
+        application.execute("SELECT FROM dibs.dibs_queues")
+
+        upgrade = pool.submit(postgres_world.open().queues)
+        until(lambda: any("lock timeout" in line for line in postgres_world.node.errors()))
+        old.send([job("other")])
+        with pytest.raises(BrokerBusy, match="lock timeout"):
+            postgres_world.open(f"{postgres_world.url}?connect_timeout=60", handover_timeout=0.1).queues()
+
+    assert [queue.name for queue in upgrade.result()] == ["mail", "other"]
+    assert postgres_world.sql("SELECT DISTINCT added FROM dibs.dibs_queues") == [(None,)]
+
+
+def test_a_newer_schema_is_refused_and_left_alone(postgres_world):
+    postgres_world.open().queues()
+    postgres_world.sql("UPDATE dibs.dibs_meta SET version = version + 1; DROP VIEW dibs.dibs_jobs CASCADE")
+
+    with pytest.raises(StoreUnusable, match="Upgrade dibs"):
+        postgres_world.open().queues()
+
+    assert postgres_world.sql("SELECT to_regclass('dibs.dibs_jobs')") == [(None,)]
+
+
+def test_reading_commands_create_no_schema(postgres_world):
+    with pytest.raises(StoreUnusable, match="has no queues of dibs in the schema 'dibs'"):
+        postgres_world.open(may_create=False).queues()
+
+    assert postgres_world.sql("SELECT to_regnamespace('dibs')") == [(None,)]
+
+
+def test_a_dropped_schema_is_reported_and_created_again(postgres_world):
+    broker = postgres_world.open()
+    broker.send([job("mail")])
+    postgres_world.sql("DROP SCHEMA dibs CASCADE")
+
+    with pytest.raises(StoreGone, match="dropped"):
+        broker.send([job("mail")])
+
+    assert run_one_job(broker)
