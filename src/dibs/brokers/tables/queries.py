@@ -9,7 +9,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator
-from itertools import islice, starmap
+from itertools import islice, product, starmap
 from typing import Any
 
 import msgspec
@@ -155,7 +155,7 @@ _PLACES = (
 )
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.
-_TASKS = """
+TASKS = """
 SELECT DISTINCT task FROM dibs_jobs WHERE task IS NOT NULL
 AND queue || '' BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))
 """
@@ -163,11 +163,13 @@ _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index. A row is a task and a number of jobs. They do not group, so that the reader
 # can check the clock.
 BACKLOG = (
-    "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ?",
-    "SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ?",
+    "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ? LIMIT ?",
+    "SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ? LIMIT ?",
 )
 #: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
+#: The most jobs of one queue and state that are counted by task. A server's answer cannot be cut short by the clock.
+_MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
 _ENDINGS = """
 SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
@@ -278,7 +280,7 @@ def queues(connection: Connection, *, prefix: str = "", hidden: Collection[str] 
 
 def tasks(connection: Connection, *, prefix: str = "", hidden: Collection[str] = ()) -> frozenset[str]:
     """Return the names of the tasks that have recorded jobs. See `scope` for the arguments."""
-    return frozenset(task for (task,) in connection.execute(_TASKS, scope(prefix, hidden)))
+    return frozenset(task for (task,) in connection.execute(TASKS, scope(prefix, hidden)))
 
 
 def backlog(
@@ -294,15 +296,18 @@ def backlog(
     deadline = time.monotonic() + budget
     found: Counter[tuple[str, str | None]] = Counter()
     is_cut = False
-    for queue in sorted(queues(connection, prefix=prefix, hidden=hidden)):
+    for queue, statement in product(sorted(queues(connection, prefix=prefix, hidden=hidden)), BACKLOG):
+        rows = connection.execute(statement, (prefix + queue, _MOST_COUNTED + 1))
         counted: Counter[tuple[str | None, int]] = Counter()
-        for statement in () if is_cut else BACKLOG:
-            rows = connection.execute(statement, (prefix + queue,))
-            while not is_cut and (batch := rows.fetchmany(_BATCH)):
-                counted.update(batch)
-                is_cut = time.monotonic() > deadline
-        for (task, count), times in counted.items():
-            found[queue, task] += count * times
+        is_late = False
+        while not is_late and (batch := rows.fetchmany(_BATCH)):
+            counted.update(batch)
+            is_late = time.monotonic() > deadline
+        counts = Counter({(queue, task): count * times for (task, count), times in counted.items()})
+        found += counts
+        if is_late:
+            return Backlog(dict(found), is_cut=True)
+        is_cut |= counts.total() > _MOST_COUNTED
     return Backlog(dict(found), is_cut)
 
 

@@ -16,10 +16,16 @@ SELECT seq, CASE WHEN {FITS} THEN seq END FROM dibs_jobs
 WHERE state BETWEEN CASE WHEN :statuses % 16 = 0 THEN 4 ELSE 0 END AND CASE WHEN :statuses < 16 THEN 3 ELSE 5 END
 AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608 -- of constants
-# Each is served by its state's own index. The server groups, which saves sending a row for each job.
+# Reads the whole table. Looking up each job's queue takes far longer, and is needed only if apps share the schema.
+_TASKS = f"""
+SELECT DISTINCT task FROM dibs_calls AS call WHERE task IS NOT NULL AND (
+    (SELECT bool_and({IN_SCOPE}) FROM (SELECT name AS queue FROM dibs_queues) AS known)
+    OR (SELECT {IN_SCOPE} FROM dibs_jobs AS job WHERE job.seq = call.seq))
+"""  # noqa: S608
+# The server groups, which saves sending a row for each job.
 _BACKLOG = {
-    statement: f"SELECT task, count(*) FROM dibs_jobs WHERE state = {state} AND queue = ? GROUP BY task"  # noqa: S608
-    for state, statement in enumerate(queries.BACKLOG)
+    statement: f"SELECT task, count(*) FROM ({statement}) AS counted GROUP BY task"  # noqa: S608
+    for statement in queries.BACKLOG
 }
 
 # Served by dibs_ready, in its order. A priority has two lanes.
@@ -51,6 +57,7 @@ ON CONFLICT (minute, queue) WHERE depth IS NOT NULL DO UPDATE SET depth = exclud
 
 REPLACED = {
     queries.FITTING: _FITTING,
+    queries.TASKS: _TASKS,
     **_BACKLOG,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
     ready.READY: _READY,
