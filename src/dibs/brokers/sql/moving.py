@@ -234,7 +234,7 @@ class SqlSink:
             try:
                 with transaction(session, self._prefix, size=size, is_enqueue=True) as changing:
                     changing.add_queues({self._prefix + piece.message.queue for piece in pieces})
-                    refused = {piece.id: why for piece in pieces if (why := self._insert(session, changing, piece))}
+                    refused = self._insert(session, changing, pieces)
                     session.connection.executemany(
                         _CAME, [(piece.id,) for piece in pieces if piece.id not in refused]
                     )
@@ -252,21 +252,43 @@ class SqlSink:
     def close(self) -> None:
         """Do nothing: the broker closes the connections."""
 
-    def _insert(self, session: Session, changing: Transaction, piece: MoveItem) -> str | None:
-        """Insert one job, or return why it cannot be stored here."""
-        try:
-            changing.insert_moved(piece.message, piece.letter)
-        except session.jobs.faults as error:
-            if not session.jobs.is_duplicate(error):
-                return f"A field has a wrong type or size: {error}."
-            if not _is_same(session.connection, piece.message):
-                return f"Its id is in use by another job in {self._engine.location}."
-        return None
+    def _insert(self, session: Session, changing: Transaction, pieces: Sequence[MoveItem]) -> dict[str, str]:
+        """Insert jobs, and return why the others cannot be stored here, by id. A refused batch is split in two."""
+        most = self._engine.capabilities.body_bytes
+        if any(len(piece.message.body) > most for piece in pieces):
+            why = f"Its body is larger than the {most} bytes that {self._engine.location} accepts."
+        elif (fault := _try_insert(session, changing, pieces)) is None:
+            return {}
+        elif session.jobs.is_duplicate(fault):
+            if len(pieces) == 1 and _is_same(session.connection, pieces[0].message):
+                return {}
+            why = f"Its id is in use by another job in {self._engine.location}."
+        else:
+            why = f"A field has a wrong type or size: {fault}."
+        if not (half := len(pieces) // 2):
+            return {pieces[0].id: why}
+        return self._insert(session, changing, pieces[:half]) | self._insert(session, changing, pieces[half:])
+
+
+def _try_insert(session: Session, changing: Transaction, pieces: Sequence[MoveItem]) -> Exception | None:
+    """Insert all jobs, or none and return the fault. The transaction can continue either way."""
+    connection = session.connection
+    connection.execute("SAVEPOINT arrivals").fetchall()  # an earlier fault must not be taken for one of these jobs
+    try:
+        changing.insert_arrivals([(piece.message, piece.letter) for piece in pieces])
+        connection.execute("RELEASE arrivals").fetchall()  # a driver may report a fault only when a result is read
+    except session.jobs.faults as fault:
+        connection.execute("ROLLBACK TO arrivals")
+        connection.execute("RELEASE arrivals")
+        return fault
+    return None
 
 
 def _is_same(connection: Connection, message: Message) -> bool:
     """Tell whether the job with this id is this message: it has arrived before, and may have run since."""
-    task, enqueued, body = connection.execute(_TAKEN, (message.id,)).fetchone()
+    if (row := connection.execute(_TAKEN, (message.id,)).fetchone()) is None:  # another writer has just deleted it
+        return False
+    task, enqueued, body = row
     return (
         task == message.task
         and _in_seconds(enqueued) == _in_seconds(message.enqueued)  # RabbitMQ keeps only whole seconds
