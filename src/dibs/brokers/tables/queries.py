@@ -140,7 +140,7 @@ AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 # Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
 # so that the next page may be searched by another of its tags.
 _FITTING_TAGGED = f"""
-SELECT (SELECT min(number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
+SELECT (SELECT min(+number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
 FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
 WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
 """  # noqa: S608

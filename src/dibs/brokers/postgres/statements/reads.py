@@ -9,12 +9,15 @@ from dibs.brokers.tables.schema import select_list
 from dibs.ledger.statistics import Minute
 from dibs.ledger.tally import Sums
 
-# Served by the primary keys. The range of states skips a table that has none of the selected ones, so that a backlog
-# does not hide the finished jobs, nor the reverse. The states from 4 on are in dibs_finished.
+# Served by the primary keys. OFFSET hides the selection from the planner, which sorts all jobs if it expects few
+# to fit. A table without a selected state is skipped, so that a backlog does not hide the finished jobs, nor the
+# reverse. Finished jobs have no lane, and their states are the bits from 16 on.
 _FITTING = f"""
-SELECT seq, CASE WHEN {FITS} THEN seq END FROM dibs_jobs
-WHERE state BETWEEN CASE WHEN :statuses % 16 = 0 THEN 4 ELSE 0 END AND CASE WHEN :statuses < 16 THEN 3 ELSE 5 END
-AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
+SELECT seq, CASE WHEN {FITS} THEN seq END FROM (
+    SELECT * FROM dibs_jobs WHERE seq < :before
+    AND (lane IS NULL AND (:statuses >= 16) IS NOT FALSE OR lane IS NOT NULL AND (:statuses % 16 > 0) IS NOT FALSE)
+    ORDER BY seq DESC OFFSET 0) AS newest
+WHERE seq % 1021 = 0 OR {FITS} ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608 -- of constants
 # Reads the whole table. Looking up each job's queue takes far longer, and is needed only if apps share the schema.
 _TASKS = f"""
