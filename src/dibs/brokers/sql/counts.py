@@ -9,7 +9,6 @@ from dibs.brokers.contract import QueueInfo
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.job_table import WAITING
-from dibs.model.message import now_ms
 
 NAMES = "SELECT name, paused FROM dibs_queues ORDER BY name"
 # Each is served by its state's index alone, except for the few running jobs. They count queue by queue, because
@@ -24,7 +23,7 @@ _DEAD = "SELECT name, (SELECT count(*) FROM dibs_jobs WHERE state = 3 AND queue 
 def queues(session: Session, *, prefix: str) -> list[QueueInfo]:
     """Return all queues whose name begins with `prefix`, without it."""
     connection = session.connection
-    now = {"now": now_ms()}
+    now = {"now": session.jobs.now()}
     # All are started before the first is read, so they take one round trip.
     cursors = [connection.execute(statement, now) for statement in (NAMES, _READY, _DELAYED, _RUNNING, _DEAD)]
     names, ready, delayed, running, dead = (dict(cursor.fetchall()) for cursor in cursors)

@@ -11,7 +11,7 @@ from dibs.brokers.sql.workers import Worker, receipts_of
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into
 from dibs.ledger.job_info import Note
-from dibs.model.message import Delivery, now_ms
+from dibs.model.message import Delivery
 from dibs.outcome import Run
 
 
@@ -64,9 +64,9 @@ def add_interrupted(connection: Connection, delivery: Delivery, run: Run, worker
     connection.execute(_ADD_INTERRUPTED, (run.started, run.ended, worker, *delivery.receipt))
 
 
-def add_lost(connection: Connection, worker: Worker, most: int, now: int | None = None) -> None:
+def add_lost(connection: Connection, worker: Worker, most: int, now: int) -> None:
     """Record the runs of a dead worker's first `most` jobs."""
-    connection.execute(_ADD_LOST, (now or now_ms(), worker.name, *receipts_of(worker.id), most))
+    connection.execute(_ADD_LOST, (now, worker.name, *receipts_of(worker.id), most))
 
 
 def add_dead(connection: Connection, places: Iterable[tuple[int, str]]) -> None:
