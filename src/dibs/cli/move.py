@@ -45,19 +45,19 @@ moved:
   A job keeps its id, body, headers, options, attempts, due time and last
   error. Pauses and cancel requests are copied too. Afterwards only the target
   knows the job. A caller that waits for its result in the source gets an error
-  (SQLite) or waits until its timeout (RabbitMQ).
+  (SQLite, PostgreSQL) or waits until its timeout (RabbitMQ).
   Schedules that were added at run time move with their queues. Of declared
   schedules, the pause and the last ticks are copied.
 
 not moved:
   A job stays in the source and is reported if it is too large or delayed too
-  long for the target, if it would lose a header, or if another job in an
-  SQLite target has its id. RabbitMQ's queue dibs.dead is not moved.
+  long for the target, if it would lose a header, or if another job in a
+  database target has its id. RabbitMQ's queue dibs.dead is not moved.
 
 after an interruption:
   Run the command again with the same URLs. Until then, up to 500 jobs count as
-  running in an SQLite source and do not run. If the target is gone, move them
-  to another one. An SQLite target stores no id twice. A RabbitMQ target can
+  running in a database source and do not run. If the target is gone, move them
+  to another one. A database target stores no id twice. A RabbitMQ target can
   get the last batch twice; if the source is also RabbitMQ, every redelivered
   job is reported. Only one move at a time can read a source.
 
