@@ -51,7 +51,7 @@ class SqlConsumer:
         self._prefix = prefix
         self._queues = list(queues)
         self._queues_json = json.dumps(self._queues)
-        self._claimer = Claimer(self._connection, prefix)
+        self._claimer = Claimer(self._connection, prefix, session.jobs)
         self._pruner = Pruner(session)
         self._claims = self._shares = 0
         self._has_room = True
