@@ -233,9 +233,10 @@ class PostgresConnection:
 
     def close(self) -> None:
         """Disconnect, which rolls back. Never blocks. Safe to call twice."""
-        self.is_closed = True
         self._has_begun = False
-        self._libpq.finish()
+        if not self.is_closed:
+            self.is_closed = True
+            self._libpq.finish()
 
     def _take(self, opening: tuple[bytes, ...]) -> list[_Queued]:
         """Empty the queue. Return its statements, after those that begin a transaction if none has begun."""
@@ -330,7 +331,7 @@ class PostgresConnection:
 
 
 class _Driver(psycopg.Connection[Any]):
-    def __del__(self) -> None:
+    def __del__(self, *_: object) -> None:
         """Give no warning: programs need not close an app, and libpq's own finalizer disconnects."""
 
 
@@ -349,13 +350,16 @@ def _message(result: PGresult) -> str:
 
 
 def _drop_inherited() -> None:
-    """Close a forked child's copies of the sockets. They would keep the locks of a dead parent."""
+    """Close a forked child's copies of the sockets. They would keep the locks of a dead parent.
+
+    libpq is not called: it would say goodbye to the server, and another thread may have been using it.
+    """
     for connection in list(_OPEN):
         if not connection.is_closed:
             nowhere = os.open(os.devnull, os.O_RDWR)
-            os.dup2(nowhere, connection.fileno(), inheritable=False)  # so that libpq's goodbye reaches no server
+            os.dup2(nowhere, connection.fileno(), inheritable=False)
             os.close(nowhere)
-            connection.close()
+            connection.is_closed = True
 
 
 _ADAPTERS = AdaptersMap(psycopg.adapters)

@@ -49,6 +49,8 @@ class Producer:
         self._shared = shared
         #: Per process, so that a forked child does not send its parent's calls.
         self._waiting: dict[int, deque[_Call]] = {}
+        #: The queues that exist, by the schema's id. Queues are never deleted.
+        self._queues: dict[str, set[str]] = {}
 
     def send(self, jobs: NewJobs) -> None:
         """See `Broker.send`. The server has `handover_timeout` to come back."""
@@ -98,12 +100,13 @@ class Producer:
     def _send_all(self, connection: PostgresConnection, waiting: deque[_Call]) -> None:
         """Give each waiting call its answer. A taken id refuses only its own call."""
         skew, may_notify, sent = self._database.clock.skew, self._database.may_notify, []
+        known = self._queues.setdefault(connection.installation, set())
         try:
             with connection.transaction(), suppress(IndexError):
                 while call := waiting.popleft():
-                    call.skew = skew
+                    call.skew, new = skew, call.jobs.queues - known
                     try:
-                        text = enqueueing.encode(call.jobs, skew=skew, queues=call.jobs.queues, notify=may_notify)
+                        text = enqueueing.encode(call.jobs, skew=skew, queues=new, notify=may_notify)
                     except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
                         call.answer = error
                     else:
@@ -114,6 +117,8 @@ class Producer:
         else:
             for call, cursor in sent:
                 (call.answer,) = cursor.fetchone()
+                if call.answer == "{}":  # a refused call creates no queue
+                    known |= call.jobs.queues
 
     def _store_alone(self, call: _Call, timeout: float) -> None:
         jobs = call.jobs
