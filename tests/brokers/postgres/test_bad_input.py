@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from dibs.errors import AccessRefused, BadURL, BrokerUnavailable, StoreUnusable
+from dibs.errors import AccessRefused, BadURL, BrokerUnavailable, MessageTooLarge, StoreUnusable
 from tests.support.proxy import Proxy
 from tests.support.waiting import job
 
@@ -94,3 +94,10 @@ def test_an_encoding_that_cannot_store_every_text(postgres_world, refusal):
     postgres_world.sql(f"DROP DATABASE {name} WITH (FORCE)")
 
     assert "LATIN1" in said
+
+
+def test_a_body_over_the_limit(postgres_world):
+    broker = postgres_world.open()
+
+    with pytest.raises(MessageTooLarge, match="at most 134217728"):
+        broker.send([job("mail", bytes(broker.capabilities.body_bytes + 1))])

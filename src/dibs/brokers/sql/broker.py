@@ -82,13 +82,13 @@ class SqlBroker:
         """Store all messages or none. See `Broker.send`."""
         if not messages:
             return None
-        jobs = NewJobs(messages, self._prefix)
+        jobs = NewJobs(messages, self._prefix, self._engine.capabilities.body_bytes)
         self._engine.send(jobs)
         return jobs.merged or None
 
     def send_in(self, connection: object, messages: Sequence[Message]) -> Merged:
         """See `Broker.send_in`."""
-        jobs = NewJobs(messages, self._prefix)
+        jobs = NewJobs(messages, self._prefix, self._engine.capabilities.body_bytes)
         self._engine.send_in(connection, jobs)
         return jobs.merged or None
 

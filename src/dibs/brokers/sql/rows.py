@@ -116,12 +116,12 @@ class NewJobs:
     """The messages of one send, as parameters for their insertion. Building them needs no lock.
 
     Raises:
-        MessageTooLarge: a body is over `MAX_BODY_BYTES`.
+        MessageTooLarge: a body is over `body_bytes`.
     """
 
     __slots__ = ("merged", "messages", "plain", "queues", "rows", "size")
 
-    def __init__(self, messages: Sequence[Message], prefix: str) -> None:
+    def __init__(self, messages: Sequence[Message], prefix: str, body_bytes: int = MAX_BODY_BYTES) -> None:
         self.messages = messages
         #: An estimate of the bytes to write.
         self.size = sum([256 + len(message.body) for message in messages])
@@ -135,9 +135,9 @@ class NewJobs:
             self.queues: set[str] = {queue for (queue, *_), _ in self.plain}
             return
         for message in messages:
-            if len(message.body) > MAX_BODY_BYTES:
+            if len(message.body) > body_bytes:
                 raise MessageTooLarge(
-                    f"Message {message.id} has {len(message.body)} bytes; at most {MAX_BODY_BYTES} are accepted. "
+                    f"Message {message.id} has {len(message.body)} bytes; at most {body_bytes} are accepted. "
                     "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
         self.rows = [to_row(message, prefix) for message in messages]
