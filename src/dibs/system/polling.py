@@ -35,6 +35,13 @@ def poll_for(*sources: HasDescriptor | int) -> Poll:
     return waiting
 
 
+def wait_for(descriptor: int, timeout: float, *, or_writable: bool = False) -> bool:
+    """Tell whether a descriptor became readable within `timeout` seconds. Under gevent, other greenlets run."""
+    waiting = select.poll()
+    waiting.register(descriptor, select.POLLIN | select.POLLOUT if or_writable else select.POLLIN)
+    return bool(waiting.poll(timeout * 1000))
+
+
 def open_pipe() -> tuple[int, int]:
     """Return the read end and the write end of a pipe that never blocks."""
     reading, writing = os.pipe()

@@ -10,7 +10,6 @@ gevent. No statement is prepared, so the connection works through a transaction 
 from __future__ import annotations
 
 import os
-import select
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -28,6 +27,7 @@ from dibs.brokers.postgres import errors
 from dibs.brokers.postgres.binding import Bound, Values
 from dibs.errors import BrokerError, StoreGone
 from dibs.system.forks import at_fork
+from dibs.system.polling import wait_for
 
 _BEGIN = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 _BEGIN_SNAPSHOT = b"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
@@ -220,7 +220,7 @@ class PostgresConnection:
         """Return the channel and payload of those that have arrived. Never blocks. Call it after statements too."""
         self._refuse_closed()
         try:
-            while self._wait(select.POLLIN, 0):
+            while wait_for(self._socket, 0):
                 self._libpq.consume_input()
         except psycopg.Error as error:
             self.close()
@@ -229,7 +229,7 @@ class PostgresConnection:
 
     def is_usable(self) -> bool:
         """Tell without a round trip whether an idle connection is still open. The server says goodbye first."""
-        return not self.is_closed and not self._wait(select.POLLIN, 0)
+        return not self.is_closed and not wait_for(self._socket, 0)
 
     def close(self) -> None:
         """Disconnect, which rolls back. Never blocks. Safe to call twice."""
@@ -300,13 +300,13 @@ class PostgresConnection:
             libpq.send_query_params(text, values, types, formats, pq.Format.BINARY)
         libpq.pipeline_sync()
         while libpq.flush():
-            self._await(select.POLLIN | select.POLLOUT)
+            self._await(or_writable=True)
 
     def _receive(self, results: list[PGresult]) -> None:
         libpq = self._libpq
         while True:
             while libpq.is_busy():
-                self._await(select.POLLIN)
+                self._await()
             if (result := libpq.get_result()) is None:
                 if libpq.status != pq.ConnStatus.OK:
                     raise psycopg.OperationalError("the server closed the connection")
@@ -315,15 +315,10 @@ class PostgresConnection:
             else:
                 results.append(result)
 
-    def _await(self, events: int) -> None:
-        if not self._wait(events, self.timeout):
+    def _await(self, *, or_writable: bool = False) -> None:
+        if not wait_for(self._socket, self.timeout, or_writable=or_writable):
             raise TimeoutError(f"the server did not answer within {self.timeout:.3g} s")
         self._libpq.consume_input()
-
-    def _wait(self, events: int, timeout: float) -> bool:
-        poller = select.poll()  # looked up each time, because gevent replaces it
-        poller.register(self._socket, events)
-        return bool(poller.poll(timeout * 1000))
 
     def _refuse_closed(self) -> None:
         if self.is_closed:
