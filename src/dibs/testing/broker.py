@@ -17,6 +17,7 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.gate import choosing, merges
+from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.rows import NewJobs
@@ -115,16 +116,17 @@ class SandboxBroker(SqlBroker):
         with self.engine.session() as session:
             heads = session.jobs.peek(session.connection, json.dumps(list(queues)))
             times = [head.due for head in heads if head.due is not None]
-            times += [time for head in heads for time in choosing.next_times(session.connection, head.queue)]
+            for head in heads:
+                times += choosing.next_times(session.connection, session.jobs.gate, head.queue)
         return [time for time in times if time > now_ms()]
 
     def _has_startable(self, queues: Collection[str], now: int) -> bool:
-        """Ask the gate in a trial, because choosing a job takes it out of its line."""
+        """Ask the gate in a trial, because choosing an expired job takes it out of its line."""
         database = self.engine.database
-        choose = functools.partial(choosing.choose, database.connection, queues, "", rivals=(), limit=1, now=now)
+        choose = functools.partial(choosing.choose, database.connection, GateTable(), queues, "", limit=1, now=now)
         with database.write(is_trial=True):
             choice = choose()
-        if choice.seqs or choice.is_cut:
+        if choice.jobs or choice.is_cut:
             return True
         with database.write():
             choose()  # lines up the jobs that became due, whose times would hide the later ones from `deadlines`

@@ -12,7 +12,8 @@ SOURCES = {name: path.read_text() for name, path in MODULES.items()}
 #: The shared code and the engines. RabbitMQ's index has its own copy of the tables.
 SQL_BROKER = [name for name in SOURCES if name.startswith("dibs.brokers.") and "rabbitmq" not in name]
 #: The methods of `JobTable` that change nothing, or that only its other methods call.
-READS = {"is_duplicate", "find_taken", "peek", "read_ready", "is_held", "drop_large_bodies"}
+READS = {"is_duplicate", "find_taken", "peek", "read_ready", "find_held", "drop_large_bodies", "has_forgettable"}
+READS |= {"now", "lock", "try_lock"}
 
 
 def is_shared(module):
@@ -44,7 +45,7 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
 
     assert modules_with(changes, SQL_BROKER) == {
         "dibs.brokers.sql.job_table",
-        "dibs.brokers.sql.gate.parking",
+        "dibs.brokers.sql.gate.table",
         "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
         "dibs.brokers.sqlite.job_table",  # the two shortcuts for plain jobs
         "dibs.brokers.sqlite.migration",
@@ -53,7 +54,7 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
 
 def test_only_the_transitions_change_jobs_and_report_their_ends():
     writes = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)} - READS
-    calls = rf"\b(_?jobs|JOBS)\.({'|'.join(writes)})\(|\bparking\.(park|admit)\(|\bend_events\.handle\("
+    calls = rf"\b(_?jobs|JOBS)\.({'|'.join(writes)})\(|\b(parking\.(park|admit\w*)|gate\.hold|end_events\.handle)\("
 
     assert modules_with(calls, SQL_BROKER) == {"dibs.brokers.sql.transitions"}
 

@@ -6,43 +6,55 @@ feature must also be able to catch up, as `schedules.tick` does.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import functools
+from collections.abc import Callable, Sequence
 
 from dibs.brokers.sql.changes import JobEnded
-from dibs.brokers.sql.schedule_table import ScheduleTable
+from dibs.brokers.sql.job_table import JobTable
+from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import SCHEDULE
-from dibs.model.message import now_ms
 from dibs.schedules.changes import TickEnded, apply, summarize_error
 
+#: Returns the schedules with a prefix.
+_OpenTable = Callable[[str], ScheduleTable]
 
-def handle(connection: Connection, events: Sequence[JobEnded], prefix: str) -> None:
+
+def handle(connection: Connection, jobs: JobTable, events: Sequence[JobEnded], prefix: str) -> None:
     """Store what follows from these ends. A job without headers must cost no statement.
 
     Args:
         connection: in the write transaction.
+        jobs: the engine's statements.
         events: at least one.
         prefix: the caller's namespace with its dot, or "". A worker also recovers the jobs of other namespaces.
     """
-    for event in events:
-        if event.headers and isinstance(name := event.headers.get(SCHEDULE), str):
-            _record_tick(connection, event, name, prefix)
+    ticks = [(each, name) for each in events if each.headers and isinstance(name := each.headers.get(SCHEDULE), str)]
+    if ticks:
+        jobs.lock(connection, {lock_name(each) for event, _ in ticks for each in _possible_prefixes(event)})
+        tables = functools.cache(functools.partial(ScheduleTable, connection))
+        for event, name in ticks:
+            _record_tick(tables, event, name, prefix, jobs.now())
 
 
-def _record_tick(connection: Connection, event: JobEnded, name: str, prefix: str) -> None:
+def _record_tick(open_table: _OpenTable, event: JobEnded, name: str, prefix: str, now: int) -> None:
     """Add a job's outcome to its schedule's history, which lasts longer than the job's `keep`."""
     if event.status == "purged" or event.status == "moved":  # noqa: PLR1714 -- narrows the type
         return  # the next tick finds that the job is gone
     error = summarize_error(event.reason, event.error) if event.status == "dead" else None
-    if (table := _find_table(connection, event, name, prefix)) is not None:
-        apply(table, TickEnded(name, event.id, event.status, now_ms(), error))
+    if (table := _find_table(open_table, event, name, prefix)) is not None:
+        apply(table, TickEnded(name, event.id, event.status, now, error))
 
 
-def _find_table(connection: Connection, event: JobEnded, name: str, prefix: str) -> ScheduleTable | None:
-    """Return the schedules of the job's namespace. A queue's stored name does not show where the namespace ends."""
-    possible = ["", *(event.queue[: end + 1] for end, letter in enumerate(event.queue) if letter == ".")]
-    tables = {each: ScheduleTable(connection, each) for each in sorted(possible, key=lambda each: each != prefix)}
+def _find_table(open_table: _OpenTable, event: JobEnded, name: str, prefix: str) -> ScheduleTable | None:
+    """Return the schedules of the job's namespace."""
+    tables = {each: open_table(each) for each in sorted(_possible_prefixes(event), key=lambda each: each != prefix)}
     for table in tables.values():
         if (record := table.get(name)) is not None and event.id in record.unfinished():
             return table
     return tables.get(prefix)
+
+
+def _possible_prefixes(event: JobEnded) -> list[str]:
+    """A queue's stored name does not show where the namespace ends."""
+    return ["", *(event.queue[: end + 1] for end, letter in enumerate(event.queue) if letter == ".")]

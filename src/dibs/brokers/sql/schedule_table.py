@@ -24,9 +24,14 @@ ON CONFLICT (namespace, name) DO UPDATE SET declared = ?3, wake = ?4, rewind = ?
 # Served by dibs_schedules_wake and dibs_schedules_rewind. Ticks come before schedules that were only changed.
 _DUE = (
     "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND wake BETWEEN 1 AND ? ORDER BY wake LIMIT ?",
-    "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND wake <= min(0, ?) LIMIT ?",
+    "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND wake <= 0 AND wake <= ? LIMIT ?",
     "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND rewind > ? LIMIT ?",
 )
+
+
+def lock_name(prefix: str) -> str:
+    """Return the key for `JobTable.lock` that a transaction needs before it reads schedules to change them."""
+    return f"schedules of {prefix}"
 
 
 class ScheduleTable:

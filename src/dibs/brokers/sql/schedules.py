@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dibs.brokers.sql.engine import Engine
-from dibs.brokers.sql.schedule_table import ScheduleTable
+from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.records import Record
 
@@ -28,6 +28,7 @@ class SqlSchedules:
         with self._engine.session(checks_deadlock=True) as session:
             session.refuse_deadlock(is_thorough=False)
             with session.write(size=len(changes) * 1024):
+                session.jobs.lock(session.connection, [lock_name(self._prefix)])
                 table = ScheduleTable(session.connection, self._prefix)
                 for change in changes:
                     apply(table, change)

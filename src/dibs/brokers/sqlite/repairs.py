@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import time
 from collections.abc import Sequence
@@ -21,10 +22,12 @@ def repair_gate(session: Session, queues: Sequence[str]) -> None:
     with session.read():
         unindexed = parking.find_unindexed(session.connection, json.dumps(list(queues)))
         orphans = merges.find_orphans(session.connection)
-    for repair, ids in ((parking.park, unindexed), (merges.remove_orphans, orphans)):
+    park = functools.partial(parking.park, session.connection, session.jobs)
+    remove_orphans = functools.partial(merges.remove_orphans, session.connection)
+    for repair, ids in ((park, unindexed), (remove_orphans, orphans)):
         for first in range(0, len(ids), _REPAIRED_AT_ONCE):
             with session.write(size=_REPAIRED_AT_ONCE * 256):
-                repair(session.connection, ids[first : first + _REPAIRED_AT_ONCE])
+                repair(ids[first : first + _REPAIRED_AT_ONCE])
 
 
 class TagSweeper:

@@ -2,161 +2,153 @@
 
 Due jobs begin in the line "". A job that meets a full key moves to the line of that key, and a claim skips that line
 while the key is full. The cost of a claim therefore grows with the running jobs, not with the waiting ones.
+
+Where claims run at the same time, each chooses without a lock. It then locks the keys of its choice, reads their
+holders again, and keeps the jobs that still fit.
 """
 
 from __future__ import annotations
 
 import heapq
-import json
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
-from dibs.brokers.sql.gate import numbers
-from dibs.brokers.sql.gate.parking import HEADER, HOLDERS, decode_keys, unindex
+from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import IS_PARKED
+from dibs.model.keys import MAX_RUNNING
 
 #: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms.
 _AT_ONCE = 2000
 
-#: The header is NULL for a stale row.
-_WITH_JOB = f"LEFT JOIN dibs_jobs ON seq = place AND (queue = of_queue OR instr(headers, unique_key)) AND {IS_PARKED}"
-_IS_ACTIVE = "NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)"
-# Served by dibs_waiting_line, with one lookup per line.
-_FIRST = "SELECT place FROM dibs_waiting WHERE of_queue = ?1 AND line {} ORDER BY line, rank DESC, place LIMIT 1"
-_HEADS = f"""
-WITH RECURSIVE heads AS (
-    SELECT rank, place, line, of_queue, unique_key FROM dibs_waiting
-    WHERE of_queue = ?1 AND place = ({_FIRST.format(">= ''")}) AND {_IS_ACTIVE}
-    UNION ALL
-    SELECT next.rank, next.place, next.line, next.of_queue, next.unique_key
-    FROM heads CROSS JOIN dibs_waiting AS next
-    ON next.of_queue = ?1 AND next.place = ({_FIRST.format("> heads.line")}))
-SELECT -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x''), of_queue, line FROM heads {_WITH_JOB}
-"""  # noqa: S608 -- of constants
-_PAGE = f"""
-SELECT -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM dibs_waiting {_WITH_JOB}
-WHERE of_queue = ? AND line = ? ORDER BY rank DESC, place LIMIT ? OFFSET ?
-"""  # noqa: S608
-_HELD = f"SELECT {HEADER} FROM {HOLDERS}"  # noqa: S608
-# Served by dibs_waiting_due and dibs_waiting_deadline.
-_NOT_DUE = "dibs_waiting INDEXED BY dibs_waiting_due WHERE of_queue = ?1 AND line IS NULL"
-_TIMES = f"""
-SELECT (SELECT min(not_before) FROM {_NOT_DUE}),
-       (SELECT min(deadline) + 1 FROM dibs_waiting WHERE of_queue = ?1 AND deadline NOTNULL)
-WHERE {_IS_ACTIVE}
-"""  # noqa: S608
-_PROMOTE = f"""
-UPDATE dibs_waiting SET line = ''
-WHERE place IN (SELECT place FROM {_NOT_DUE} AND not_before <= ?2 ORDER BY not_before LIMIT {_AT_ONCE})
-"""  # noqa: S608
-_EXPIRED = f"""
-SELECT place, expires = deadline FROM dibs_waiting {_WITH_JOB} WHERE of_queue = ? AND deadline < ?
-ORDER BY deadline LIMIT ?
-"""  # noqa: S608
-# Served by the primary key.
-_MOVE = "UPDATE dibs_waiting SET line = ? WHERE place IN (SELECT value FROM json_each(?))"
 
-#: A job's negative priority, its `seq`, whether this is not its own queue, and its header.
-_Row = tuple[int, int, int, bytes]
+class Candidate(NamedTuple):
+    """A due job."""
+
+    queue: str
+    seq: int
+    #: As `Keys.capacities`. Empty for an expired job, and for a stale row.
+    capacities: dict[str, int]
 
 
 class Choice(NamedTuple):
     """The result of `choose`."""
 
-    #: The jobs that the caller must now hold, by queue.
-    seqs: dict[str, list[int]]
+    #: The jobs that the caller must now hold.
+    jobs: list[Candidate]
     #: The search stopped early, so the caller must ask again at once.
     is_cut: bool
     #: The limits that running workers declare.
     declared: Collection[str] = ()
+    #: The keys that another claim had locked.
+    busy: Collection[str] = ()
 
 
-def next_times(connection: Connection, queue: str) -> list[int]:
+def next_times(connection: Connection, gate: GateTable, queue: str) -> list[int]:
     """Return when the next parked job becomes due, and when the next one expires, if there are such jobs."""
-    return [time for row in connection.execute(_TIMES, (queue,)) for time in row if time is not None]
+    return [time for time in gate.times(connection, queue) if time is not None]
 
 
-def has_candidates(connection: Connection, queues: Collection[str], prefix: str) -> bool:
+def has_candidates(connection: Connection, gate: GateTable, queues: Collection[str], prefix: str) -> bool:
     """Tell without a write transaction whether any line of due jobs is open."""
-    return next(_Lines(connection, queues, (), prefix).walk(1), None) is not None
+    return next(_Lines(connection, gate, queues, (), prefix, 1).walk(), None) is not None
 
 
 def choose(
     connection: Connection,
+    gate: GateTable,
     queues: Collection[str],
     prefix: str,
     *,
-    rivals: Collection[str],
+    rivals: Collection[str] = (),
+    avoided: Collection[str] = (),
     limit: int,
     now: int,
 ) -> Choice:
-    """Take up to `limit` jobs out of `dibs_waiting`: expired ones, or else the best whose keys have room.
+    """Choose up to `limit` jobs: expired ones, or else the best whose keys have room.
 
-    The jobs in the keys' lines of the queues `rivals` compete for the keys, but stay for their own workers.
+    The jobs in the keys' lines of the queues `rivals` compete for the keys, but stay for their own workers. The keys
+    `avoided` count as full.
     """
-    if (expired := _advance_time(connection, queues, limit, now)) is not None:
+    if (expired := _advance_time(connection, gate, queues, limit, now)) is not None:
         return Choice(expired, is_cut=True)
-    lines = _Lines(connection, queues, rivals, prefix)
-    chosen, blocked = defaultdict[str, list[int]](list), defaultdict[str, list[int]](list)
-    stale, count, passed = list[int](), 0, 0
-    for seen, (queue, seq, capacities) in enumerate(lines.walk(limit), 1):
-        if not capacities:
-            stale.append(seq)
-        elif (full := lines.acquire(capacities)) is not None:
-            blocked[full].append(seq)
-        elif queue not in rivals:
-            chosen[queue].append(seq)
-            count += 1
-        if count >= limit or (passed := seen - count) >= _AT_ONCE:
+    lines = _Lines(connection, gate, queues, rivals, prefix, limit)
+    lines.close(avoided)
+    chosen, blocked = list[Candidate](), defaultdict[str, list[int]](list)
+    stale, passed = list[int](), 0
+    for seen, job in enumerate(lines.walk(), 1):
+        if not job.capacities:
+            stale.append(job.seq)
+        elif (full := lines.acquire(job.capacities)) is not None:
+            blocked[full].append(job.seq)
+        elif job.queue not in rivals:
+            chosen.append(job)
+        if len(chosen) >= limit or (passed := seen - len(chosen)) >= _AT_ONCE:
             break
     if blocked:
-        connection.executemany(_MOVE, [(line, json.dumps(seqs)) for line, seqs in blocked.items()])
-    for seqs in filter(None, (stale, *chosen.values())):
-        unindex(connection, seqs)
-    return Choice(chosen, is_cut=passed >= _AT_ONCE, declared=lines.declared)
+        gate.move(connection, blocked)
+    if stale:
+        gate.remove_stale(connection, stale)
+    choice = Choice(chosen, is_cut=passed >= _AT_ONCE, declared=lines.declared)
+    if not chosen or not (locked := gate.lock_keys(connection, {key for job in chosen for key in job.capacities})):
+        return choice
+    lines.count(locked.holders)
+    lines.close(locked.busy)
+    fitting = [job for job in chosen if lines.acquire(job.capacities) is None]
+    return Choice(fitting, choice.is_cut or len(fitting) < len(chosen), lines.declared, locked.busy)
 
 
 def _advance_time(
-    connection: Connection, queues: Collection[str], limit: int, now: int
-) -> dict[str, list[int]] | None:
+    connection: Connection, gate: GateTable, queues: Collection[str], limit: int, now: int
+) -> list[Candidate] | None:
     """Put the jobs that have become due in line, or take the expired jobs of the first queue that has any."""
-    for queue in queues:
-        due, expiry = connection.execute(_TIMES, (queue,)).fetchone() or (None, None)
+    for queue, (due, expiry) in [(queue, gate.times(connection, queue)) for queue in queues]:
         if expiry is not None and expiry <= now:
-            expired = connection.execute(_EXPIRED, (queue, now, limit)).fetchall()
-            unindex(connection, [seq for seq, _ in expired])
-            return {queue: [seq for seq, is_parked in expired if is_parked]}
+            return [Candidate(queue, seq, {}) for seq in gate.find_expired(connection, queue, now, limit)]
         if due is not None and due <= now:
-            connection.execute(_PROMOTE, (queue, now))
+            gate.promote(connection, queue, now, _AT_ONCE)
     return None
 
 
 class _Lines:
     """The lines of some queues and the keys in use. It only reads."""
 
-    def __init__(self, connection: Connection, queues: Collection[str], rivals: Collection[str], prefix: str) -> None:
-        self._connection = connection
-        self._heads = [head for queue in queues for head in connection.execute(_HEADS, (queue,))]
-        self._heads += [head for queue in rivals for head in connection.execute(_HEADS, (queue,)) if head[-1]]
-        self.declared, by_hand = numbers.read(connection, prefix) if self._heads else ({}, {})
+    def __init__(
+        self,
+        connection: Connection,
+        gate: GateTable,
+        queues: Collection[str],
+        rivals: Collection[str],
+        prefix: str,
+        wanted: int,
+    ) -> None:
+        self._lines = [(queue, *line) for queue in queues for line in gate.lines(connection, queue, wanted)]
+        self._lines += [(queue, *line) for queue in rivals for line in gate.lines(connection, queue, 1) if line[0]]
+        self.declared, by_hand = gate.numbers(connection, prefix) if self._lines else ({}, {})
         self._numbers = self.declared | by_hand
+        self.count(gate.holders(connection) if self._lines else ())
+
+    def count(self, holders: Iterable[Header]) -> None:
+        """Count the keys of these jobs as used, and no others."""
         self._used = defaultdict[str, int](int)
-        for (header,) in connection.execute(_HELD) if self._heads else ():
+        for header in holders:
             for key in self._capacities(header):
                 self._used[key] += 1
 
-    def walk(self, wanted: int) -> Iterator[tuple[str, int, dict[str, int]]]:
-        """Yield each job's queue, `seq` and keys, best first, while its line has room. A stale row has no keys."""
-        heap = [(*row, queue, line, self._rest(queue, line, wanted)) for *row, queue, line in self._heads]
+    def close(self, keys: Iterable[str]) -> None:
+        """Count these keys as full."""
+        self._used.update(dict.fromkeys(keys, MAX_RUNNING))
+
+    def walk(self) -> Iterator[Candidate]:
+        """Yield the jobs, best first, while their line has room."""
+        heap = [(*next(rest), queue, line, rest) for queue, line, rest in self._lines]
         heapq.heapify(heap)
         while heap:
             _, seq, _, header, queue, line, rest = heapq.heappop(heap)
             capacities = self._capacities(header)
             most = capacities.get(line)
             if most is None or self._used[line] < most:
-                yield queue, seq, capacities
+                yield Candidate(queue, seq, capacities)
                 if (most is None or self._used[line] < most) and (row := next(rest, None)) is not None:
                     heapq.heappush(heap, (*row, queue, line, rest))
 
@@ -169,12 +161,5 @@ class _Lines:
             self._used[key] += 1
         return None
 
-    def _capacities(self, header: bytes | None) -> dict[str, int]:
+    def _capacities(self, header: Header) -> dict[str, int]:
         return {} if (keys := decode_keys(header)) is None else keys.capacities(self._numbers)
-
-    def _rest(self, queue: str, line: str, wanted: int) -> Iterator[_Row]:
-        """Yield the jobs behind the first of a line, in growing pages. A key's line usually has room for few."""
-        offset, size = 1, 1 if line else wanted
-        while page := self._connection.execute(_PAGE, (queue, line, size, offset)).fetchall():
-            yield from page
-            offset = size = offset + size

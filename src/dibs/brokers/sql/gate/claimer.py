@@ -8,23 +8,28 @@ from msgspec.structs import replace
 
 from dibs.brokers.gate import Turns
 from dibs.brokers.sql.gate import choosing
-from dibs.brokers.sql.job_table import QueueHead
+from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import mark_undeclared
-from dibs.model.message import Delivery, now_ms
+from dibs.model.merging import HeaderWarnings
+from dibs.model.message import Delivery
 
 #: How long an idle worker of another queue has to claim a key that was freed here.
 _YIELD_MS = 50
+#: When to try again for keys that another claim had locked. The end of that claim wakes no worker.
+_BUSY_MS = 10
 
 
 class Claimer:
     """Used by one thread. The caller begins and ends the transactions."""
 
-    def __init__(self, connection: Connection, prefix: str) -> None:
+    def __init__(self, connection: Connection, prefix: str, jobs: JobTable | None = None) -> None:
         self._connection = connection
+        self._jobs = jobs or JobTable()
         self._prefix = prefix
         self._turns = Turns()
+        self._header_warnings = HeaderWarnings()
         #: The queues with parked jobs, if a write transaction is worthwhile.
         self.queues: list[str] = []
         #: The last claim got all the parked jobs that it wanted.
@@ -33,39 +38,51 @@ class Claimer:
         self.has_more = False
         #: See `yield_to`. Each queue has the time at which it was named.
         self._rivals: dict[str, int] = {}
+        #: Keys that the last claims could not lock. The next one avoids them, so a frozen process stops no other key.
+        self._busy: set[str] = set()
+        self._last_limit = 1
 
     def yield_to(self, queues: Iterable[str]) -> None:
         """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
-        self._rivals |= dict.fromkeys(queues, now_ms())
+        self._rivals |= dict.fromkeys(queues, self._jobs.now())
 
     def look(self, heads: list[QueueHead], now: int) -> list[int]:
         """Set `queues` by reading, and return the future times at which to look again."""
         self.queues, self.has_more = [head.queue for head in heads if head.has_parked], False
         if not self.queues:
             return []
+        connection, gate = self._connection, self._jobs.gate
         self._rivals = {queue: since for queue, since in self._rivals.items() if since <= now < since + _YIELD_MS}
-        times = [time for queue in self.queues for time in choosing.next_times(self._connection, queue)]
+        gate.look(connection, [*self.queues, *self._rivals], self._prefix, self._last_limit)
+        times = [time for queue in self.queues for time in choosing.next_times(connection, gate, queue)]
         self.has_more = any(time <= now for time in times)  # the time after that one is still unknown
         if not (
-            self.has_more or self._is_flowing or choosing.has_candidates(self._connection, self.queues, self._prefix)
+            self.has_more or self._is_flowing or choosing.has_candidates(connection, gate, self.queues, self._prefix)
         ):
-            self.queues = []
+            self.queues, self._busy = [], set()
+        if self._busy:
+            times.append(now + _BUSY_MS)
         return [time for time in times if time > now] + [since + _YIELD_MS for since in self._rivals.values()]
 
     def claim(
         self, changing: Transaction, limit: int, receipt: int, claim_plain: Callable[[int], list[Delivery]] | None
     ) -> list[Delivery]:
         """Take at most `limit` jobs. `claim_plain` is None if no plain job is ready."""
-        if claim_plain is None:
-            return self._claim_parked(changing, limit, receipt)
-        if not self.queues:
+        if claim_plain is not None and not self.queues:
             self._turns.is_gated_next = True
             return self._without_strays(changing, claim_plain(limit))
-        return self._turns.take(
-            limit,
-            lambda room: self._claim_parked(changing, room, receipt),
-            lambda room: self._without_strays(changing, claim_plain(room)),
-        )
+        self._last_limit = limit
+        self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+        if claim_plain is None:
+            got = self._claim_parked(changing, limit, receipt)
+        else:
+            got = self._turns.take(
+                limit,
+                lambda room: self._claim_parked(changing, room, receipt),
+                lambda room: self._without_strays(changing, claim_plain(room)),
+            )
+        self._jobs.gate.make_durable(self._connection)  # last, because a plain claim asks for the opposite
+        return got
 
     def _without_strays(self, changing: Transaction, taken: list[Delivery]) -> list[Delivery]:
         plain = changing.park_strays(taken)
@@ -73,13 +90,23 @@ class Claimer:
         return plain
 
     def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
-        now = now_ms()
+        now = self._jobs.now()
         choice = choosing.choose(
-            self._connection, self.queues, self._prefix, rivals=self._rivals, limit=limit, now=now
+            self._connection,
+            self._jobs.gate,
+            self.queues,
+            self._prefix,
+            rivals=self._rivals,
+            avoided=self._busy,
+            limit=limit,
+            now=now,
         )
         got = []
-        for queue, seqs in choice.seqs.items():
-            got += changing.claim_parked(seqs, queue, receipt, now)
-        self.has_more |= choice.is_cut
+        for queue in dict.fromkeys(job.queue for job in choice.jobs):
+            got += changing.claim_parked([job.seq for job in choice.jobs if job.queue == queue], queue, receipt, now)
+        held = {each.receipt[0] for each in got}
+        missed = {key for job in choice.jobs if job.seq not in held for key in job.capacities}.union(choice.busy)
+        self._busy = self._busy | missed if missed else set()
+        self.has_more |= choice.is_cut or bool(missed)
         self._is_flowing = len(got) == limit
         return [replace(each, message=mark_undeclared(each.message, choice.declared)) for each in got]

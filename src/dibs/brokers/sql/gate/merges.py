@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 
 from dibs.brokers.tables.connection import Connection
 
-_STORE = "INSERT OR REPLACE INTO dibs_merges (call, job) VALUES (?, ?)"
+_STORE = "INSERT INTO dibs_merges (call, job) VALUES (?, ?) ON CONFLICT (call) DO UPDATE SET job = excluded.job"
 # Served by the primary key and the index of the ids.
 _RESOLVE = """
 SELECT call, job FROM dibs_merges

@@ -12,7 +12,10 @@ _IS_VALID = f"(worker = {_BY_HAND} OR worker IN (SELECT id FROM dibs_workers))" 
 
 # Served by the primary key.
 _READ = f"SELECT worker, name, running FROM dibs_limits WHERE namespace = ? AND {_IS_VALID} ORDER BY worker"  # noqa: S608
-_SET = "INSERT OR REPLACE INTO dibs_limits (namespace, worker, name, running) VALUES (?, ?, ?, ?)"
+_SET = """
+INSERT INTO dibs_limits (namespace, worker, name, running) VALUES (?, ?, ?, ?)
+ON CONFLICT (namespace, worker, name) DO UPDATE SET running = excluded.running
+"""
 _RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND worker = ? AND name = ?"
 _PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID}"  # noqa: S608
 

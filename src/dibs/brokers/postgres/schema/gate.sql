@@ -1,0 +1,381 @@
+-- Unique and limited jobs, and schedules. The rules are in sql/gate/, and gate_table.py calls these functions.
+--
+-- A job's row in dibs_states decides between a claim, a merge and a cancel, so it is locked before the job's rows in
+-- dibs_waiting. The gate sets its columns `keys` and `unique_key`. The number 32503680000000 is the year 3000, which is
+-- added to the `due` of a parked job. "+ 0" keeps the planner from a wrong index.
+
+-- An index of the parked jobs. A row whose job is not parked is stale, and a claim removes it.
+CREATE TABLE dibs_waiting (
+    place      bigint NOT NULL,                             -- the job's seq
+    xid        xid8 NOT NULL DEFAULT pg_current_xact_id(),  -- the transaction that wrote this row last
+    not_before bigint NOT NULL,
+    deadline   bigint,                                      -- when it expires
+    rank       integer NOT NULL,                            -- its priority
+    of_queue   text COLLATE "C" NOT NULL,                   -- its queue, or that of a call that was merged into it
+    line       text COLLATE "C",  -- NULL: not due; '': due; '!': not merged yet; else the key that was full
+    PRIMARY KEY (place, of_queue)
+) WITH (
+    vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
+    autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
+);
+CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank, (place + 0)) WHERE line IS NOT NULL;
+CREATE INDEX dibs_waiting_due ON dibs_waiting (of_queue, not_before) WHERE line IS NULL;
+CREATE INDEX dibs_waiting_deadline ON dibs_waiting (of_queue, deadline) WHERE deadline IS NOT NULL;
+CREATE INDEX dibs_waiting_news ON dibs_waiting (of_queue, xid);
+
+CREATE INDEX dibs_holders ON dibs_states (xid) WHERE state = 2 AND keys IS NOT NULL;
+-- Not a unique index: a retry, a recovery or a replay must never fail because its key has a waiting job.
+CREATE INDEX dibs_by_unique_key ON dibs_states (unique_key, state) WHERE unique_key IS NOT NULL;
+
+-- The queues in which a job has ever waited for a key.
+CREATE TABLE dibs_blocked_queues (name text COLLATE "C" PRIMARY KEY);
+
+-- Leads from the id of a merged call to its job.
+CREATE TABLE dibs_merges (call text COLLATE "C" PRIMARY KEY, job text COLLATE "C" NOT NULL);
+CREATE INDEX dibs_merges_into ON dibs_merges (job);
+
+CREATE TABLE dibs_limits (
+    namespace text COLLATE "C" NOT NULL,
+    worker    bigint NOT NULL,  -- that declared it; the largest bigint if it was set by hand
+    name      text COLLATE "C" NOT NULL,
+    running   bigint NOT NULL,
+    PRIMARY KEY (namespace, worker, name)
+);
+
+CREATE TABLE dibs_schedules (
+    namespace text COLLATE "C" NOT NULL,
+    name      text COLLATE "C" NOT NULL,
+    declared  integer NOT NULL,
+    wake      bigint,         -- a worker must plan it from this time on; NULL if it is paused or asleep
+    rewind    bigint,         -- and before this time, which means that the clock was set back
+    record    text NOT NULL,  -- JSON
+    PRIMARY KEY (namespace, name)
+) WITH (vacuum_truncate = off);
+CREATE INDEX dibs_schedules_wake ON dibs_schedules (namespace, wake);
+CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind);
+
+-- How many workers have begun to run the schedules. It reveals one that came and went.
+CREATE TABLE dibs_schedulers (namespace text COLLATE "C" PRIMARY KEY, joined bigint NOT NULL);
+
+-- The JSON of a job's keys. The server cannot search JSON that has a NUL.
+CREATE FUNCTION dibs_keys_1(headers text) RETURNS text LANGUAGE sql IMMUTABLE
+RETURN (replace(headers, chr(92) || 'u0000', chr(92) || 'ufffd')::json -> 'dibs-keys')::text;
+
+-- Lists calls that a caller's transaction has stored as parked jobs, for a worker to merge. It reads and locks nothing.
+CREATE FUNCTION dibs_arrive_1(seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO dibs_waiting (place, of_queue, rank, not_before, line)
+    SELECT seq, queue, 0, 0, '!' FROM unnest(seqs, queues) AS given (seq, queue);
+END $$;
+
+-- Parking and merging
+
+-- The fields of `GatedJob`.
+CREATE TYPE dibs_gated_job_1 AS (
+    seq bigint, id text, queue text, due bigint, priority integer, expires bigint, attempt bigint, crashes bigint,
+    task text, keys text, headers bytea
+);
+
+CREATE FUNCTION dibs_gated_jobs_1(seqs bigint[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT wanted, c.id, s.queue,
+           CASE WHEN s.due BETWEEN 32503680000000 AND 65007359999999 THEN nullif(s.due - 32503680000000, 0) ELSE s.due END,
+           s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys_1(c.headers), convert_to(c.headers, 'UTF8')
+    FROM unnest(seqs) AS wanted,
+         LATERAL (SELECT * FROM dibs_states WHERE seq = wanted LIMIT 1) AS s,
+         LATERAL (SELECT * FROM dibs_calls WHERE seq = wanted LIMIT 1) AS c;
+END $$;
+
+CREATE FUNCTION dibs_find_gated_1(ids text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(ARRAY(
+        SELECT c.seq FROM dibs_calls AS c WHERE c.id = ANY (ids) AND c.headers LIKE '%"dibs-keys"%'
+        AND (SELECT state FROM dibs_states WHERE seq = c.seq) < 2));
+END $$;
+
+-- Locks at most `most` calls that wait to be merged, from the place `start` on.
+CREATE FUNCTION dibs_find_unmerged_1(q text, start bigint, most integer) RETURNS SETOF dibs_gated_job_1
+LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    listed bigint[] := ARRAY(
+        SELECT place FROM dibs_waiting WHERE of_queue = q AND line = '!' AND rank = 0 AND place + 0 >= start
+        ORDER BY place + 0 LIMIT most);
+    locked bigint[] := ARRAY(
+        SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 AND keys IS NULL
+        ORDER BY seq FOR UPDATE SKIP LOCKED);
+BEGIN
+    PERFORM dibs_remove_stale_1(listed) WHERE cardinality(locked) < cardinality(listed);
+    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked);
+END $$;
+
+-- Locks these keys against other merges, and then their parked jobs. The keys share 256 locks, because the server has
+-- room for only some thousand.
+CREATE FUNCTION dibs_find_waiting_1(wanted text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    bucket integer;
+    locked bigint[];
+BEGIN
+    FOR bucket IN SELECT DISTINCT hashtext(key) & 255 FROM unnest(wanted) AS key ORDER BY 1 LOOP
+        PERFORM pg_advisory_xact_lock('dibs_merges'::regclass::integer, bucket);
+    END LOOP;
+    locked := ARRAY(SELECT seq FROM dibs_states WHERE unique_key = ANY (wanted) AND state::integer = 1 FOR UPDATE);
+    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked);
+END $$;
+
+-- The lock keeps a job from being deleted before the calls that are merged into it are visible.
+CREATE FUNCTION dibs_find_running_1(wanted text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    locked bigint[] := ARRAY(
+        SELECT seq FROM dibs_states
+        WHERE unique_key = ANY (wanted) AND state::integer = 2 AND receipt + 0 >= 1::bigint << 40 FOR UPDATE);
+BEGIN
+    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked) AS found_job
+    WHERE (SELECT job FROM dibs_cancels WHERE job = found_job.id) IS NULL;
+END $$;
+
+CREATE FUNCTION dibs_drop_calls_1(ids text[]) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    seqs bigint[] := ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY (ids));
+BEGIN
+    DELETE FROM dibs_states WHERE seq = ANY (seqs);
+    DELETE FROM dibs_calls WHERE seq = ANY (seqs);
+    DELETE FROM dibs_waiting WHERE place = ANY (seqs);
+END $$;
+
+CREATE FUNCTION dibs_note_blocked_1(queues text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO dibs_blocked_queues
+    SELECT DISTINCT queue FROM unnest(queues) AS queue
+    WHERE NOT EXISTS (SELECT FROM dibs_blocked_queues WHERE name = queue) ORDER BY queue ON CONFLICT DO NOTHING;
+END $$;
+
+-- `jobs` has [seq, due, priority, expires, keys, unique key] for each job, and `waiting` has each `WaitingRow`.
+CREATE FUNCTION dibs_park_1(jobs jsonb, waiting jsonb) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    job jsonb;
+    blocked text[];
+BEGIN
+    FOR job IN SELECT jsonb_array_elements(jobs) LOOP
+        UPDATE dibs_states
+        SET state = 1, due = (job ->> 1)::bigint, priority = (job ->> 2)::integer,
+            lane = dibs_lane_1((job ->> 2)::integer), keys = job ->> 4, unique_key = job ->> 5
+        WHERE seq = (job ->> 0)::bigint;
+        UPDATE dibs_calls SET expires = (job ->> 3)::bigint
+        WHERE seq = (job ->> 0)::bigint AND expires IS DISTINCT FROM (job ->> 3)::bigint;
+        DELETE FROM dibs_waiting WHERE place = (job ->> 0)::bigint;
+    END LOOP;
+    WITH added AS (
+        INSERT INTO dibs_waiting (place, of_queue, rank, not_before, deadline, line)
+        SELECT (w ->> 0)::bigint, w ->> 1, (w ->> 2)::integer, (w ->> 4)::bigint, (w ->> 5)::bigint, w ->> 6
+        FROM jsonb_array_elements(waiting) AS w RETURNING of_queue, line)
+    SELECT array_agg(of_queue) INTO blocked FROM added WHERE line <> '';
+    PERFORM dibs_note_blocked_1(blocked) WHERE blocked IS NOT NULL;
+END $$;
+
+-- Reading the lines
+--
+-- While an old snapshot exists, the indexes keep an entry for every job that has passed. So each scan starts at a
+-- bookmark: what the worker saw first at its last look, or else a row that was written since.
+
+-- The oldest transaction whose rows are visible now, but may not have been in the snapshot `seen`.
+CREATE FUNCTION dibs_gate_since_1(seen text) RETURNS xid8 LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN coalesce(
+        (SELECT min(x) FROM pg_snapshot_xip(seen::pg_snapshot) AS x WHERE pg_visible_in_snapshot(x, pg_current_snapshot())),
+        pg_snapshot_xmax(seen::pg_snapshot), '0');
+END $$;
+
+-- Whether a job may have been parked in this queue since the snapshot `seen`.
+CREATE FUNCTION dibs_gate_news_1(q text, seen text) RETURNS boolean LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    since xid8 := dibs_gate_since_1(seen);
+BEGIN
+    RETURN (SELECT true FROM dibs_waiting WHERE of_queue = q AND xid >= since ORDER BY xid LIMIT 1) IS NOT NULL;
+END $$;
+
+-- The jobs of one priority in a line, from the place `start` on, as [seq, it is not its own queue, keys].
+CREATE FUNCTION dibs_line_1(q text, of_line text, of_rank integer, start bigint, most integer) RETURNS json
+LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN to_json(ARRAY(
+        SELECT coalesce(
+            (SELECT json_build_array(place, queue <> q, keys) FROM dibs_states WHERE seq = place AND state + 0 = 1),
+            json_build_array(place, false, NULL))
+        FROM dibs_waiting WHERE of_queue = q AND line = of_line AND rank = of_rank AND place + 0 >= start
+        ORDER BY place + 0 LIMIT most));
+END $$;
+
+-- The jobs that hold keys, as [seq, keys]. `known` has those that did in the snapshot `seen`.
+CREATE FUNCTION dibs_holders_1(seen text, known bigint[]) RETURNS json LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    since xid8 := dibs_gate_since_1(seen);
+    newer bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE state = 2 AND keys IS NOT NULL AND xid >= since ORDER BY xid);
+BEGIN
+    RETURN to_json(ARRAY(
+        SELECT json_build_array(seq, keys) FROM dibs_states
+        WHERE seq = ANY (known || newer) AND state + 0 = 2 AND receipt + 0 >= 1::bigint << 40 AND keys IS NOT NULL));
+END $$;
+
+-- The fields of `_Queue`. `mark` has [snapshot, due, deadline, [[line, rank, place], …]] of the last look.
+CREATE FUNCTION dibs_look_at_queue_1(q text, mark jsonb, of_due integer, of_key integer) RETURNS json
+LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    since xid8 := dibs_gate_since_1(mark ->> 0);
+    first_due bigint;
+    first_deadline bigint;
+    parts json;
+BEGIN
+    WITH starts AS (
+        SELECT line, rank, min(place) AS place, min(not_before) AS due, min(deadline) AS deadline
+        FROM ((SELECT line, rank, place, not_before, deadline FROM dibs_waiting
+               WHERE of_queue = q AND xid >= since ORDER BY xid)
+              UNION ALL
+              SELECT part ->> 0, (part ->> 1)::integer, (part ->> 2)::bigint, NULL, NULL
+              FROM jsonb_array_elements(mark -> 3) AS part) AS known
+        GROUP BY line, rank)
+    SELECT least(min(due) FILTER (WHERE line IS NULL), (mark ->> 1)::bigint), least(min(deadline), (mark ->> 2)::bigint),
+           json_agg(json_build_array(
+               line, rank, dibs_line_1(q, line, rank, place, CASE line WHEN '' THEN of_due ELSE of_key END)
+           )) FILTER (WHERE line IS NOT NULL)
+    INTO first_due, first_deadline, parts FROM starts;
+    RETURN json_build_array(
+        (SELECT not_before FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before >= first_due
+         ORDER BY not_before LIMIT 1),
+        (SELECT deadline FROM dibs_waiting WHERE of_queue = q AND deadline >= first_deadline ORDER BY deadline LIMIT 1),
+        coalesce(parts, '[]'), coalesce((SELECT paused = 1 FROM dibs_queues WHERE name = q), false));
+END $$;
+
+-- The fields of `_Look`, all from one snapshot. `marks` has the bookmark of each queue.
+CREATE FUNCTION dibs_look_at_gate_1(marks jsonb, seen text, known bigint[], of_due integer, of_key integer) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN json_build_array(
+        CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN pg_current_snapshot()::text END,
+        (SELECT coalesce(json_object_agg(key, dibs_look_at_queue_1(key, value, of_due, of_key)), '{}') FROM jsonb_each(marks)),
+        dibs_holders_1(seen, known));
+END $$;
+
+-- Claiming. These functions skip the rows that another transaction has locked.
+
+CREATE FUNCTION dibs_promote_parked_1(q text, start bigint, moment bigint, most integer) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    UPDATE dibs_waiting SET line = '', xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before BETWEEN start AND moment
+        ORDER BY not_before LIMIT most FOR UPDATE SKIP LOCKED));
+END $$;
+
+CREATE FUNCTION dibs_move_parked_1(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    blocked text[];
+BEGIN
+    WITH moved AS (
+        UPDATE dibs_waiting SET line = to_line, xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM dibs_waiting WHERE place = ANY (seqs) AND coalesce(line, to_line) <> to_line
+            FOR UPDATE SKIP LOCKED))
+        RETURNING of_queue)
+    SELECT array_agg(of_queue) INTO blocked FROM moved;
+    PERFORM dibs_note_blocked_1(blocked) WHERE blocked IS NOT NULL;
+END $$;
+
+-- One statement decides, so the rows of a job that was parked again meanwhile are either kept or not seen.
+CREATE FUNCTION dibs_remove_stale_1(seqs bigint[]) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    DELETE FROM dibs_waiting WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM dibs_waiting
+        WHERE place = ANY (seqs) AND (SELECT state FROM dibs_states WHERE seq = place) IS DISTINCT FROM 1
+        FOR UPDATE SKIP LOCKED));
+END $$;
+
+-- Locks expired jobs, so that no merge extends them before they are held.
+CREATE FUNCTION dibs_find_expired_1(q text, start bigint, moment bigint, most integer) RETURNS SETOF bigint
+LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    listed bigint[] := ARRAY(
+        SELECT place FROM dibs_waiting WHERE of_queue = q AND deadline >= start AND deadline < moment
+        ORDER BY deadline LIMIT most);
+    locked bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
+BEGIN
+    PERFORM dibs_remove_stale_1(listed);
+    RETURN QUERY SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment;
+END $$;
+
+-- Returns the keys that another claim has locked. The keys share 1,024 locks.
+CREATE FUNCTION dibs_try_keys_1(wanted text[]) RETURNS SETOF text LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN QUERY SELECT key FROM unnest(wanted) AS key
+    WHERE NOT pg_try_advisory_xact_lock('dibs_waiting'::regclass::integer, hashtext(key) & 1023);
+END $$;
+
+-- Waits a moment for these jobs. Otherwise a steady stream of merges would keep a job locked, and it would never start.
+CREATE FUNCTION dibs_await_parked_1(seqs bigint[]) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off SET lock_timeout = '200ms' AS $$
+BEGIN
+    PERFORM FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE;
+EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+    RETURN;
+END $$;
+
+-- Starts those of these jobs that are still parked, and due or expired. An expired job holds no keys.
+CREATE FUNCTION dibs_hold_parked_1(seqs bigint[], q text, new_receipt bigint, moment bigint) RETURNS SETOF dibs_jobs
+LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    locked bigint[];
+    expired bigint[];
+    held bigint[];
+BEGIN
+    PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;
+    -- Behind a pooler a connection can outlast a crash, after which xids are used again and its bookmarks miss holders.
+    IF NOT FOUND OR (dibs_session_1(new_receipt >> 40)).boot IS NULL OR (SELECT paused = 1 FROM dibs_queues WHERE name = q) THEN
+        RETURN;
+    END IF;
+    FOR attempt IN 1..2 LOOP
+        locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
+        EXIT WHEN attempt = 2 OR cardinality(locked) = cardinality(seqs);
+        PERFORM dibs_await_parked_1(seqs);
+    END LOOP;
+    expired := ARRAY(SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment);
+    WITH started_jobs AS (
+        UPDATE dibs_states
+        SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due - 32503680000000, 0),
+            xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
+            unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
+        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired)) RETURNING seq)
+    SELECT array_agg(seq) INTO held FROM started_jobs;
+    PERFORM dibs_remove_stale_1(seqs);
+    RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (
+        SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
+END $$;
