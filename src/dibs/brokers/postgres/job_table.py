@@ -19,6 +19,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.postgres import enqueueing
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
+from dibs.brokers.postgres.gate_table import PostgresGateTable
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.job_table import MOVING, WAITING, JobTable, Place, QueueHead, Removed
 from dibs.brokers.sql.settlement import Receipt, Settlement
@@ -48,7 +49,10 @@ _INSERT = "SELECT dibs_insert_or_fail_1(?)"
 _INSERT_BODY = (
     "INSERT INTO dibs_bodies (job, body) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET body = excluded.body"
 )
-_PEEK = "SELECT queue, has_ready, due, bookmark FROM dibs_peek_1(?, ?)"
+_PEEK = """
+SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)])
+FROM dibs_peek_1(?1, ?2)
+"""
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
@@ -174,9 +178,11 @@ class PostgresJobTable(JobTable):
     """Belongs to one connection, because it remembers where that connection's scans may start. See `JobTable`."""
 
     faults = (Refused,)
+    gate: PostgresGateTable
 
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock
+        self.gate = PostgresGateTable(clock)
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
         self._pruned = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
@@ -230,11 +236,10 @@ class PostgresJobTable(JobTable):
         self._expire_bookmarks()
         queues = json.loads(queues_json)
         heads = []
-        for queue, has_ready, due, bookmark in connection.execute(
-            _PEEK, (queues, [*map(self._bookmarks.get, queues)])
-        ):
+        values = queues, [*map(self._bookmarks.get, queues)], [*map(self.gate.seen, queues)]
+        for queue, has_ready, due, bookmark, has_news in connection.execute(_PEEK, values):
             self._bookmarks[queue] = bookmark
-            heads.append(QueueHead(queue, has_ready, due, False))
+            heads.append(QueueHead(queue, has_ready, due, self.gate.has_parked(queue, has_news)))
         return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:

@@ -19,6 +19,7 @@ from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.sql import rows
+from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables import history, pruning
@@ -96,10 +97,6 @@ ORDER BY priority DESC, seq LIMIT ?2
 """  # noqa: S608 -- of constants
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
-_HOLD_PARKED = f"""
-UPDATE dibs_jobs SET state = 2, receipt = ?, started = ?, queue = ?, due = {DUE}
-WHERE seq IN (SELECT value FROM json_each(?)) RETURNING {CLAIMED}
-"""  # noqa: S608
 _RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
 
 # Served by the primary key.
@@ -190,6 +187,8 @@ class JobTable:
 
     #: What the driver raises for the values of one row. The transaction can continue after it.
     faults: tuple[type[Exception], ...] = ()
+    #: The statements for unique and limited jobs.
+    gate = GateTable()
 
     @property
     def skew(self) -> int:
@@ -266,13 +265,6 @@ class JobTable:
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
         """Return the columns `CLAIMED` of the jobs that `claim` takes."""
         return connection.execute(_READY, (queue, limit)).fetchall()
-
-    def claim_parked(
-        self, connection: Connection, seqs: Sequence[int], queue: str, receipt: int, now: int
-    ) -> list[rows.ClaimedRow]:
-        """Make these parked jobs running jobs of `queue`, and return them."""
-        values = receipt, now, queue, msgspec.json.encode(seqs).decode()
-        return list(starmap(rows.ClaimedRow, connection.execute(_HOLD_PARKED, values).fetchall()))
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         """Set the start of a running job's next run."""

@@ -21,6 +21,7 @@ from dibs.brokers.sql import cancels, end_events, rows, runs, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, parking
+from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import JobTable, Place, Removed
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import history, pruning, tags
@@ -151,6 +152,14 @@ class Transaction:
         ]
         self._insert([message for message, _ in arrivals], new, may_merge=False)
 
+    def admit_unmerged(self, queues: Collection[str]) -> Merges:
+        """Park or merge some of the gated jobs that callers' transactions have stored in these queues."""
+        if merged := parking.admit_unmerged(self._connection, self._jobs, queues, self._prefix):
+            self._jobs.forget(self._connection, merged)
+            merges.store(self._connection, merged)
+            self.wake(queues, len(merged))  # a merged call may have made its job due
+        return merged
+
     def promote(self, queue: str, limit: int) -> None:
         """Make at most `limit` due jobs ready. Each worker has its own timer for them, so none is woken."""
         self._jobs.promote(self._connection, queue, limit)
@@ -162,7 +171,7 @@ class Transaction:
 
     def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
         """Claim the parked jobs that the gate chose for this queue at `now`."""
-        claimed = self._jobs.claim_parked(self._connection, seqs, queue, receipt, now)
+        claimed = self._jobs.gate.hold(self._connection, seqs, queue, receipt, now)
         return rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
 
     def park_strays(self, claimed: list[Delivery]) -> list[Delivery]:
@@ -240,7 +249,7 @@ class Transaction:
     def purge(self, queue: str, state: PurgeState, most: int) -> int:
         """Delete at most `most` waiting jobs, and return their number."""
         purged = self._jobs.purge(self._connection, queue, state, most)
-        parking.unindex(self._connection, [job.seq for job in purged])
+        unindex(self._connection, [job.seq for job in purged])
         self._end(_events(purged, "purged"), deleted=[job.id for job in purged])
         return len(purged)
 
@@ -266,7 +275,7 @@ class Transaction:
     def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
         """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
         held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
-        parking.unindex(self._connection, list(held))
+        unindex(self._connection, list(held))
         return [held[seq] for seq in seqs if seq in held]
 
     def return_from_move(self, seqs: Collection[int]) -> None:
@@ -287,7 +296,7 @@ class Transaction:
 
     def wake_blocked(self, count: int = ALL) -> list[str]:
         """Do as `wake` for the queues in which jobs wait for a key, and return those queues."""
-        queues = parking.blocked_queues(self._connection)
+        queues = self._jobs.gate.blocked_queues(self._connection)
         self.wake(queues, count)
         return queues
 
@@ -296,7 +305,7 @@ class Transaction:
         self._jobs.insert(self._connection, new)
         merged, unparked = Merges(), []
         if may_merge:
-            merged = parking.admit(self._connection, messages)
+            merged = parking.admit(self._connection, self._jobs, messages)
         else:
             unparked = parking.gated_ids(messages)
         stored = [message for message in messages if message.id not in merged]
@@ -319,7 +328,7 @@ class Transaction:
             queues: the queue of each job.
             ids: of the jobs that may have keys.
         """
-        parking.park(self._connection, ids)
+        parking.park(self._connection, self._jobs, ids)
         self.wake(set(queues), len(queues))
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
@@ -360,7 +369,7 @@ class Transaction:
     def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
         """Complete a statement that ended or deleted jobs. `deleted` has the ids of those whose rows are gone."""
         if events:
-            end_events.handle(self._connection, events, self._prefix)
+            end_events.handle(self._connection, self._jobs, events, self._prefix)
             self.changes.ended += events
         if deleted:
             self._jobs.forget(self._connection, deleted)
