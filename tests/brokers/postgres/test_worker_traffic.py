@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from dibs.brokers.postgres import pipelining
+from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining
 from dibs.brokers.sql import pruner
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
@@ -27,6 +27,9 @@ def tick():
 def no_upkeep(monkeypatch, long_lease):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
     monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
+    monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
+    monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)
+    monkeypatch.setattr(depths.Depths, "step", lambda _: None)
 
 
 @pytest.mark.usefixtures("no_upkeep", "no_polling")
@@ -48,7 +51,7 @@ def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues
         costs.append(connection.round_trips - before)
         served.append(delivery.message.queue)
 
-    assert costs.count(1) >= 19  # the first outcome of each minute and queue starts a count of the waiting jobs
+    assert costs.count(1) >= 19  # a new minute adds one, for the statistics
     assert [served.count(queue) for queue in queues] == [21 // len(queues)] * len(queues)
 
 

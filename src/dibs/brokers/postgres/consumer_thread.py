@@ -31,7 +31,7 @@ _LOG = logging.getLogger("dibs.postgres")
 
 #: The pauses after failures. The first failure gets none, so a cut connection is back before others notice.
 _BACKOFF = Backoff(first=0.05, limit=2.0)
-#: Seconds between two warnings about the same outage.
+#: Seconds between two warnings about the same cause of an outage.
 _WARN_EVERY = 60.0
 #: Seconds between two readings of the server's clock.
 _CLOCK_EVERY = 10.0
@@ -50,7 +50,8 @@ class ConsumerThread:
         self._requests = Requests()
         self._polling = Polling()
         self._failures = 0
-        self._next_warning = 0.0
+        #: When each cause of the present outage was last logged.
+        self._warnings: dict[str, float] = {}
         #: The receipts of a settle that has not been answered.
         self._in_doubt: set[Receipt] = set()
         self._next_comparison = math.inf
@@ -145,7 +146,7 @@ class ConsumerThread:
         may_have_work = time.monotonic() >= polling.due
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
-        self._failures, self._next_warning = 0, 0.0
+        self._failures, self._warnings = 0, {}
         self._wait(polls=bool(mailbox.room) or not may_have_work)
 
     def _exchange(self) -> None:
@@ -269,8 +270,8 @@ class ConsumerThread:
             self._session.connection.close()
         if self._session.connection.is_closed:
             mailbox.outage = error
-            if time.monotonic() >= self._next_warning:
-                self._next_warning = time.monotonic() + _WARN_EVERY
+            if time.monotonic() >= self._warnings.get(str(error), -math.inf) + _WARN_EVERY:
+                self._warnings[str(error)] = time.monotonic()
                 _LOG.warning("No connection to PostgreSQL; trying again. error=%s", error)
         else:
             self._next_comparison = 0.0  # a part of a claim may have been committed

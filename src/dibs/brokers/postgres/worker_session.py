@@ -9,13 +9,13 @@ from collections.abc import Collection, Sequence
 
 from dibs.brokers.postgres import liveness, wakeups
 from dibs.brokers.postgres.database import Database
+from dibs.brokers.postgres.depths import Depths
 from dibs.brokers.postgres.liveness import Identity, Membership
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
-from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
 from dibs.ledger.snapshot import WorkerInfo
 
@@ -24,11 +24,6 @@ _ANNOUNCE_EVERY = 0.01
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
-# Served by dibs_ready and dibs_delayed.
-_DEPTH = """
-SELECT (SELECT count(*) FROM dibs_states WHERE state = 0 AND queue = ?1)
-       + (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1)
-"""
 
 
 class PostgresWorkerSession(PostgresSession, WorkerSession):
@@ -53,7 +48,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             raise
         self._queues = {wakeups.WORK + queue: queue for queue in queues}
         self._next_announcement = 0.0
-        self._uncounted: set[Begun] = set()
+        self._depths = Depths(self)
         self.id = self.membership.identity.id
         self.is_open = True
 
@@ -111,22 +106,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
 
     def count_depths(self, minutes: Collection[Begun]) -> None:
         """Leave the count to `repair`, so that a fault in it cannot fail a settle."""
-        self._uncounted.update(minutes)
+        self._depths.add(minutes)
 
     def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
-        """Count the waiting jobs for the statistics, also in the queues in which no job ends."""
-        if not self._uncounted:
-            return
-        begun, self._uncounted = self._uncounted, set()
-        minute = max(each.minute for each in begun)
-        with self.read():
-            wanted = begun | {Begun(minute, queue) for queue in history.uncounted(self._connection, minute)}
-            counts = {each: self._connection.execute(_DEPTH, (each.queue,)) for each in sorted(wanted)}
-            depths = {
-                each: depth for each, count in counts.items() if (depth := count.fetchone()[0]) or each in begun
-            }
-        with self.write():
-            history.set_depths(self._connection, depths)
+        """Go on counting the waiting jobs."""
+        self._depths.step()
 
     def publish_status(self, status: WorkerInfo) -> None:
         """See `WorkerSession.publish_status`."""

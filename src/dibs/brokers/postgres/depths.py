@@ -1,0 +1,75 @@
+"""Counts the waiting jobs for the statistics, once per minute and queue.
+
+The count shares the worker's only connection. A long queue is therefore counted in slices, between which jobs and
+heartbeats go on.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Generator, Iterator
+
+from dibs.brokers.sql.engine import Session
+from dibs.brokers.tables import history
+from dibs.brokers.tables.history import Begun
+
+#: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
+_SLICE, _PAUSE = 50_000, 0.2
+
+# Served by dibs_ready, in its order, and by dibs_delayed.
+_FIRST = """
+SELECT (SELECT count(*) FROM (
+            SELECT FROM dibs_states WHERE state = 0 AND queue = ?1 ORDER BY lane DESC, xid, seq LIMIT ?2) AS ready),
+       (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1)
+"""
+_NEXT_LANE = "SELECT max(lane) FROM dibs_states WHERE state = 0 AND queue = ? AND lane < ?"
+_REST = "FROM dibs_states WHERE state = 0 AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"
+_END_OF_SLICE = f"SELECT CAST(xid AS text) AS place, seq {_REST} ORDER BY xid, seq OFFSET ? LIMIT 1"
+_COUNT_REST = f"SELECT count(*) {_REST}"
+
+
+class Depths:
+    """Counts on one session. An error abandons the count, which leaves a gap in a chart."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._connection = session.connection
+        self._wanted: set[Begun] = set()
+        self._counting: Iterator[bool] | None = None
+        self._next_step = 0.0
+
+    def add(self, minutes: Collection[Begun]) -> None:
+        """Ask for a count. It also covers the queues in which no job ends, because jobs pile up there."""
+        self._wanted.update(minutes)
+
+    def step(self) -> None:
+        """Count one slice, if any is due."""
+        if self._counting is None and self._wanted:
+            self._counting, self._wanted, self._next_step = self._count(self._wanted), set(), 0.0
+        if self._counting is not None and time.monotonic() >= self._next_step:
+            with self._session.read():
+                if not next(self._counting, False):
+                    self._counting = None
+            self._next_step = time.monotonic() + _PAUSE
+
+    def _count(self, begun: set[Begun]) -> Iterator[bool]:
+        minute = max(each.minute for each in begun)
+        queues = sorted(history.uncounted(self._connection, minute))  # concurrent writers must agree on an order
+        firsts = [self._connection.execute(_FIRST, (queue, _SLICE)) for queue in queues]
+        depths: dict[Begun, int] = {}
+        for queue, (ready, delayed) in zip(queues, [first.fetchone() for first in firsts], strict=True):
+            depth = delayed + (ready if ready < _SLICE else (yield from self._count_ready(queue)))
+            if depth or Begun(minute, queue) in begun:
+                depths[Begun(minute, queue)] = depth
+        if depths:
+            history.set_depths(self._connection, depths)
+
+    def _count_ready(self, queue: str) -> Generator[bool, None, int]:
+        connection, total, lane = self._connection, 0, 2**15
+        while (lane := connection.execute(_NEXT_LANE, (queue, lane)).fetchone()[0]) is not None:
+            after = "0", 0
+            while end := connection.execute(_END_OF_SLICE, (queue, lane, *after, _SLICE - 1)).fetchone():
+                total, after = total + _SLICE, end
+                yield True
+            total += connection.execute(_COUNT_REST, (queue, lane, *after)).fetchone()[0]
+        return total
