@@ -5,6 +5,8 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.postgres import liveness
+from dibs.brokers.postgres.worker_session import PostgresWorkerSession
+from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.errors import ReceiptLost
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold, let_judge_fixture, long_lease_fixture, status  # noqa: F401
@@ -102,6 +104,20 @@ def test_a_worker_that_was_taken_for_dead_loses_its_job_and_joins_again(postgres
         holder.settle([(delivery, Done(b"1"))])
     assert (holder.lost(), again.returns, status(postgres_world, again)) == ((), 1, "running")
     assert postgres_world.sql("SELECT worker, running FROM dibs.dibs_limits") == [(3, 3)]
+
+
+def test_a_worker_that_freezes_while_it_is_sent_its_jobs_is_disconnected(postgres_world):
+    broker = postgres_world.open()
+    broker.send([job("a", bytes(1 << 20)) for _ in range(16)])  # more than the sockets can buffer
+    with closing((frozen := PostgresWorkerSession(broker._engine._database, ["a"], None)).connection):
+        frozen.jobs.claim_next(frozen.connection, "a", frozen.id << CLAIM_BITS, 16)
+        frozen.connection._send(frozen.connection._queued)
+        until(lambda: postgres_world.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'ClientWrite'"))
+        judge = postgres_world.open().consume(["a"], limit=1)
+
+        end_first_lease(postgres_world)
+
+        assert len(receive(judge, 1)) == 1
 
 
 def test_a_heartbeat_tells_a_busy_worker_that_it_was_taken_for_dead(postgres_world):

@@ -46,6 +46,12 @@ _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
 _BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?)"
 _SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
+# A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever.
+_DISCONNECT = """
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_user AND pid = ANY (ARRAY(
+    SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ExclusiveLock'
+        AND CAST(classid AS bigint) << 32 | CAST(objid AS bigint) = (SELECT lock FROM dibs_session_1(?))))
+"""
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"
 _FORGET = "DELETE FROM dibs_sessions WHERE worker = ?"
 _IS_ALIVE = """
@@ -187,7 +193,10 @@ class Membership:
     def _recover(self, suspect: tuple[int, str | None]) -> bool:
         with transaction(self._session) as changing:
             row = self._connection.execute(_SEIZE, (suspect[0],))
-            if suspect not in self._find_suspects() or (found := row.fetchone()) is None:
+            if suspect not in self._find_suspects():
+                return False
+            if (found := row.fetchone()) is None:
+                self._connection.execute(_DISCONNECT, (suspect[0],))
                 return False
             worker = Worker(*found)
             departure = changing.recover(worker)
