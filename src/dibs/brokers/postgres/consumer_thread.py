@@ -123,8 +123,9 @@ class ConsumerThread:
 
     def _is_worth_waiting(self, error: BrokerError) -> bool:
         """Tell whether a worker that is closing must try again."""
-        is_passing = isinstance(error, BrokerUnavailable | BrokerBusy)
-        return is_passing and (not self._failures or bool(self._consumer.held))
+        if isinstance(error, BrokerUnavailable):
+            return not self._failures or bool(self._requests.outcomes)
+        return isinstance(error, BrokerBusy)
 
     def _turn(self) -> None:
         mailbox, polling = self._mailbox, self._polling
