@@ -11,11 +11,10 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Protocol
 
-from dibs.brokers.contract import Merged
+from dibs.brokers.contract import Consumer, Merged
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.broker import SqlBroker
-from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.gate import choosing, merges
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.ledger import SqlLedger
@@ -86,7 +85,7 @@ class SandboxBroker(SqlBroker):
         view._awaited = job
         return view
 
-    def consume(self, queues: Sequence[str], *, limit: int) -> SqlConsumer:
+    def consume(self, queues: Sequence[str], *, limit: int) -> Consumer:
         """Return a new consumer. See `Broker.consume`."""
         if self._awaited is None:
             return super().consume(queues, limit=limit)

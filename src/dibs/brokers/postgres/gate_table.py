@@ -48,7 +48,7 @@ _HOLDERS = "SELECT CAST(dibs_holders_1(?, ?) AS text)"
 _MOVE = "SELECT dibs_move_parked_1(?, ?)"
 _REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
 _HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?)"  # noqa: S608 -- of constants
-_MAKE_DURABLE = "SET LOCAL synchronous_commit = on"
+_MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
 
 #: Each job's `seq`, whether this is not its own queue, and its keys.
 _Page = list[tuple[int, bool, str | None]]

@@ -24,9 +24,9 @@ _BUSY_MS = 10
 class Claimer:
     """Used by one thread. The caller begins and ends the transactions."""
 
-    def __init__(self, connection: Connection, prefix: str, jobs: JobTable | None = None) -> None:
+    def __init__(self, connection: Connection, prefix: str, jobs: JobTable) -> None:
         self._connection = connection
-        self._jobs = jobs or JobTable()
+        self._jobs = jobs
         self._prefix = prefix
         self._turns = Turns()
         self._header_warnings = HeaderWarnings()
