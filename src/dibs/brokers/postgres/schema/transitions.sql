@@ -84,15 +84,28 @@ END $$;
 CREATE FUNCTION dibs_enqueue_1(request text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     batch jsonb := request;
+    head jsonb := batch->'jobs'->0;
+    made bigint;
     taken text[];
 BEGIN
     IF batch->>'installation' <> dibs_installation_1() THEN
         RETURN '{"is_elsewhere": true}';
     END IF;
-    IF current_setting('transaction_isolation') = 'read committed' THEN
-        taken := dibs_insert_1(batch);  -- without a subtransaction: over 64 of them slow the whole server down
-    ELSE
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
         taken := dibs_insert_in_snapshot_1(batch);
+    ELSIF jsonb_array_length(batch->'jobs') = 1 AND jsonb_array_length(head) = 8 THEN
+        -- One plain job is the most common call. Simple statements take a quarter off the server's time for it.
+        INSERT INTO dibs_calls (id, enqueued, body, task, content_type)
+        VALUES (head->>0, (head->>1)::bigint, decode(head->>2, 'base64'), head->>6, head->>7)
+        ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
+        IF FOUND THEN
+            INSERT INTO dibs_states (seq, queue, priority, lane, keep, state)
+            VALUES (made, head->>3, (head->4)::integer, dibs_lane_1((head->4)::integer), (head->5)::bigint, 0);
+        ELSE
+            taken := ARRAY[head->>0];
+        END IF;
+    ELSE
+        taken := dibs_insert_1(batch);  -- without a subtransaction: over 64 of them slow the whole server down
     END IF;
     IF taken IS NOT NULL THEN
         RETURN jsonb_build_object('taken', taken);
