@@ -22,9 +22,6 @@ WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = 
 _REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _REQUESTED = "SELECT job FROM dibs_cancels"
 # Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
-_UNINDEX = """
-DELETE FROM dibs_waiting WHERE place IN (SELECT seq FROM dibs_jobs WHERE id IN (SELECT job FROM dibs_cancels))
-"""
 _END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
 _HELD = """
 SELECT seq, receipt FROM dibs_jobs
@@ -61,11 +58,6 @@ def requested(connection: Connection) -> set[str]:
 def held_by(connection: Connection, worker: int) -> list[Receipt]:
     """Return the receipts of a worker's jobs that have a request."""
     return connection.execute(_HELD, receipts_of(worker)).fetchall()
-
-
-def unindex(connection: Connection) -> None:
-    """Remove the jobs that have a request from the gate's index."""
-    connection.execute(_UNINDEX)
 
 
 def delete_resolved(connection: Connection) -> None:

@@ -137,13 +137,6 @@ class Transaction:
         self.add_queues([row.queue])
         return self._insert([job], [row], may_merge=True)
 
-    def insert_moved(self, message: Message, letter: DeadLetter | None) -> None:
-        """Insert a job or a dead letter from another broker. Its queue must exist. Can raise `JobTable.faults`."""
-        row = (
-            rows.to_row(message, self._prefix) if letter is None else rows.to_dead_row(message, letter, self._prefix)
-        )
-        self._insert([message], [row], may_merge=False)
-
     def insert_arrivals(self, arrivals: Sequence[tuple[Message, DeadLetter | None]]) -> None:
         """Insert jobs and dead letters from another broker. Their queues must exist. Can raise `JobTable.faults`."""
         new = [
@@ -360,8 +353,8 @@ class Transaction:
 
     def _cancel_requested(self) -> None:
         """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
-        cancels.unindex(self._connection)
         cancelled = self._jobs.cancel_requested(self._connection)
+        unindex(self._connection, [job.seq for job in cancelled])
         self._end(_events(cancelled, "cancelled"), deleted=[job.id for job in cancelled if job.keep <= 0])
         self.changes.has_private_end |= any(job.private for job in cancelled)
         cancels.delete_resolved(self._connection)
