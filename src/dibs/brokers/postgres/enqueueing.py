@@ -11,14 +11,17 @@ import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import repeat
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
+from dibs.brokers.postgres.binding import storable
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.parking import gated_ids
+from dibs.brokers.sql.rows import shift
 from dibs.brokers.tables.queries import PARKED
 from dibs.errors import MessageTooLarge, UsageError
+from dibs.model.message import new_id
 from dibs.model.selection import visible_tags
 
 ENQUEUE = "SELECT dibs_enqueue_1(?)"
@@ -32,10 +35,8 @@ _COLUMNS = (
     *("properties", "error", "started", "ended", "worker", "reason", "death_error"),
 )
 _values = attrgetter(*_COLUMNS)
-_TIMES = ("enqueued", "due", "expires", "unknown_since", "started", "ended")
 
 _Job = tuple[Any, ...]
-_Row = TypeVar("_Row", bound=rows.MessageRow)
 
 
 class _Batch(msgspec.Struct, omit_defaults=True):
@@ -142,19 +143,16 @@ def batches(jobs: Sequence[_Job]) -> Iterator[str]:
     yield from batches(jobs[len(jobs) // 2 :])
 
 
-def shift(row: _Row, ms: int) -> _Row:
-    """Return a row whose times are later by `ms`."""
-    if not ms:
-        return row
-    return msgspec.structs.replace(row, **{name: time + ms for name in _TIMES if (time := getattr(row, name, None))})
-
-
 def _parked(row: rows.JobRow) -> rows.JobRow:
     return msgspec.structs.replace(row, state=rows.DELAYED, due=PARKED + max(0, min(row.due or 0, PARKED - 1)))
 
 
 def _to_batch(jobs: Sequence[_Job]) -> _Batch:
-    chosen = [job[0] for job in jobs if job[0][13:15] != "-7"]  # the others are UUIDs that dibs made
+    if len(jobs) == 1:
+        return _Batch(jobs)
+    # An id that dibs made begins with the job's time. No other transaction can have it.
+    made = {time: new_id(time)[:15] for time in {job[1] for job in jobs} if time and time > 0}
+    chosen = [job[0] for job in jobs if job[0][:15] != made.get(job[1])]
     ordered = sorted(chosen)
     return _Batch(jobs, reserved=[] if chosen == ordered else ordered)
 
@@ -172,11 +170,7 @@ def _to_text(batch: _Batch) -> str:
 def _escape(value: Any) -> Any:
     """Replace NUL and lone surrogates, which the server refuses, as in any other parameter."""
     if isinstance(value, str):
-        return (
-            value
-            if value.isascii() and "\0" not in value
-            else value.encode("utf-8", "backslashreplace").decode().replace("\0", "\\x00")
-        )
+        return storable(value).decode()
     if isinstance(value, dict):
         return {name: _escape(inner) for name, inner in value.items()}
     return list(map(_escape, value)) if isinstance(value, list | tuple) else value

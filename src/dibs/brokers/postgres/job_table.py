@@ -258,7 +258,7 @@ class PostgresJobTable(JobTable):
         found = self._sent.pop(claim).fetchall()
         self._bookmarks[queue] = found.pop()[0]
         claimed = list(starmap(rows.ClaimedRow, found))
-        return [enqueueing.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
+        return [rows.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         """See `JobTable.restart`."""
@@ -351,8 +351,7 @@ class PostgresJobTable(JobTable):
         """See `JobTable.hold_for_move`."""
         connection.execute(_HOLD_FOR_MOVE, (mark, list(seqs)))
         return [
-            enqueueing.shift(rows.MovingRow(*row), -self.skew)
-            for row in connection.execute(_MOVING, (mark, list(seqs)))
+            rows.shift(rows.MovingRow(*row), -self.skew) for row in connection.execute(_MOVING, (mark, list(seqs)))
         ]
 
     def return_from_move(self, connection: Connection, seqs: Collection[int]) -> dict[str, str]:

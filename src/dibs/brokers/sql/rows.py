@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -110,6 +110,8 @@ _PACKER = msgspec.msgpack.Encoder()
 #: The body is a bytearray. For other types than that, text and numbers, sqlite3 searches for an adapter, which takes
 #: longer than the copy.
 Alike = tuple[tuple[Any, ...], list[Any]]
+_Row = TypeVar("_Row", bound=MessageRow)
+_TIMES = ("enqueued", "due", "expires", "unknown_since", "started", "ended")
 
 
 class NewJobs:
@@ -237,6 +239,13 @@ def to_dead_row(message: Message, letter: DeadLetter, prefix: str) -> JobRow:
     row.state, row.reason, row.death_error, row.worker = DEAD, letter.reason, letter.error, letter.worker
     row.ended = now_ms() if letter.died is None else letter.died  # dead letters are indexed by this time
     return row
+
+
+def shift(row: _Row, ms: int) -> _Row:
+    """Return a row whose times are later by `ms`. See `JobTable.skew`."""
+    if not ms:
+        return row
+    return replace(row, **{name: time + ms for name in _TIMES if (time := getattr(row, name, None))})
 
 
 def was_dead(receipt: int) -> bool:
