@@ -5,10 +5,14 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
+from dibs import Dibs
 from dibs.brokers.postgres import database, shared_session
+from dibs.brokers.postgres.connection import PostgresConnection
+from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.errors import AccessRefused, BrokerBusy, HandoverUncertain, JobExists
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, job, receive, until
@@ -40,6 +44,9 @@ with psycopg.connect(sys.argv[1]) as other:
     while not other.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchone():
         gevent.sleep(0.01)
 gevent.joinall(sending, raise_error=True)
+gevent.joinall([gevent.spawn(lambda: [task.enqueue() for _ in range(10)]) for _ in range(20)], raise_error=True)
+with app.broker._engine.session() as session:
+    assert session.connection.round_trips < 60, "greenlets that keep sending must share round trips"
 """
 
 
@@ -85,11 +92,11 @@ def test_a_send_takes_one_round_trip(broker, proxy):
 
 def test_threads_share_a_round_trip_and_a_taken_id_refuses_only_its_own_call(postgres_world, broker, proxy):
     before = proxy.round_trips
-    (waiting,) = broker._engine._producer._waiting.values()
+    (line,) = broker._engine._producer._lines.values()
 
     with ThreadPoolExecutor(4) as pool, broker._engine.session():
         sends = [pool.submit(broker.send, [job("mail", id=name)]) for name in ("a", "first", "b", "c")]
-        until(lambda: len(waiting) == 4)
+        until(lambda: len(line.waiting) == 4)
 
     assert [type(send.exception()) for send in sends] == [type(None), JobExists, type(None), type(None)]
     assert sorted(stored(postgres_world)) == ["a", "b", "c", "first"]
@@ -106,7 +113,7 @@ def test_a_send_inside_an_interrupted_call_does_not_join_its_transaction(postgre
 
 
 @pytest.mark.parametrize(
-    ("script", "jobs", "connections"), [(FORKING, 4, 3), (GREENLETS, 21, 2)], ids=["fork", "gevent"]
+    ("script", "jobs", "connections"), [(FORKING, 4, 3), (GREENLETS, 221, 2)], ids=["fork", "gevent"]
 )
 def test_a_program_keeps_its_connection(postgres_world, proxy, script, jobs, connections):
     url = postgres_world.url_for(port=proxy.port)
@@ -212,3 +219,38 @@ def test_a_delay_counts_on_the_servers_clock(postgres_world, monkeypatch, hours)
 
     assert delivery.message.id == "now"
     assert broker.queues()[0].delayed == 1
+
+
+def test_a_queue_is_created_after_a_refused_call(broker):
+    with pytest.raises(JobExists):
+        broker.send([job("new", id="first")])
+
+    broker.send([job("new")])
+
+    assert [queue.name for queue in broker.queues()] == ["mail", "new"]
+
+
+def test_a_unique_job_whose_answer_was_lost_is_stored_once(postgres_world, proxy, monkeypatch):
+    app = Dibs(postgres_world.url_for(port=proxy.port))
+
+    @app.task(name="t", unique=True)
+    def task(number): ...
+
+    commit = PostgresConnection._exchange
+
+    def commit_and_cut(connection, queued, *, is_committing=False):
+        commit(connection, queued, is_committing=is_committing)
+        if is_committing:
+            monkeypatch.undo()
+            connection.close()
+            raise ConnectionLost("cut", is_uncertain=True)
+
+    with closing(app):
+        first = task.enqueue(1)
+        monkeypatch.setattr(PostgresConnection, "_exchange", commit_and_cut)
+        second = task.enqueue(2)
+        monkeypatch.setattr(PostgresConnection, "_exchange", commit_and_cut)
+        merged = task.enqueue(1)
+
+    assert stored(postgres_world) == [first.id, second.id]
+    assert (merged.id, proxy.accepted) == (first.id, 3)

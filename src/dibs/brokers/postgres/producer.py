@@ -8,9 +8,11 @@ from __future__ import annotations
 import copy
 import json
 import os
+import threading
 import time
 from collections import deque
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from dibs.brokers.postgres import enqueueing, errors
 from dibs.brokers.postgres.connection import PostgresConnection
@@ -32,13 +34,55 @@ _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM j
 class _Call:
     """A send that any thread may pass to the server."""
 
-    __slots__ = ("answer", "jobs", "skew")
+    __slots__ = ("_signal", "answer", "jobs", "skew")
 
     def __init__(self, jobs: NewJobs) -> None:
         self.jobs = jobs
         self.answer: str | Exception | None = None
         #: What was added to the jobs' times.
         self.skew = 0
+        self._signal = threading.Lock()
+        self._signal.acquire()
+
+    def wait(self, timeout: float) -> bool:
+        """Wait for `wake`. Return False after the timeout."""
+        return self._signal.acquire(timeout=max(0, timeout))
+
+    def wake(self) -> None:
+        """End the current or the next `wait`."""
+        with suppress(RuntimeError):  # it was already woken
+            self._signal.release()
+
+
+class _Line:
+    """The calls of one process that have not been sent. The thread that has the turn sends all of them."""
+
+    def __init__(self) -> None:
+        self.waiting: deque[_Call] = deque()
+        self._turn = threading.RLock()
+
+    @contextmanager
+    def wait(self, call: _Call, deadline: float) -> Iterator[None]:
+        """Enter the block when this thread has the turn, when the call has its answer, or at the deadline."""
+        self.waiting.append(call)
+        while not (has_turn := self._turn.acquire(blocking=False)):
+            if not call.wait(deadline - time.monotonic()) or call.answer is not None:
+                break
+        try:
+            yield
+        finally:
+            if has_turn:
+                self._turn.release()
+                for other in self.waiting.copy():
+                    other.wake()
+
+    def withdraw(self, call: _Call) -> bool:
+        """Remove a call. Return False if a thread has taken it."""
+        try:
+            self.waiting.remove(call)
+        except ValueError:
+            return False
+        return True
 
 
 class Producer:
@@ -48,7 +92,7 @@ class Producer:
         self._database = database
         self._shared = shared
         #: Per process, so that a forked child does not send its parent's calls.
-        self._waiting: dict[int, deque[_Call]] = {}
+        self._lines: dict[int, _Line] = {}
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
 
@@ -77,19 +121,16 @@ class Producer:
             pause = _PAUSE
 
     def _store_together(self, call: _Call, timeout: float) -> None:
-        waiting = self._waiting.setdefault(os.getpid(), deque())
-        waiting.append(call)
+        deadline, pid = time.monotonic() + timeout, os.getpid()
+        line = self._lines.get(pid) or self._lines.setdefault(pid, _Line())
         try:
-            with self._shared.lend(timeout) as session:
+            with line.wait(call, deadline):
                 if call.answer is None:
-                    self._send_all(session.connection, waiting)
-        except BaseException as error:  # noqa: BLE001 -- raised again
-            try:
-                waiting.remove(call)
-            except ValueError:  # another thread has taken it, so that thread's answer counts
-                if not isinstance(error, BrokerError):
-                    raise
-            else:
+                    with self._shared.lend(max(0, deadline - time.monotonic())) as session:
+                        self._send_all(session.connection, line.waiting)
+        except BaseException as error:
+            # If another thread has taken the call, that thread's answer counts.
+            if line.withdraw(call) or not isinstance(error, BrokerError):
                 raise
         if call.answer is None:
             raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
@@ -109,6 +150,7 @@ class Producer:
                         text = enqueueing.encode(call.jobs, skew=skew, queues=new, notify=may_notify)
                     except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
                         call.answer = error
+                        call.wake()
                     else:
                         sent.append((call, connection.execute(enqueueing.ENQUEUE, (text,))))
         except BrokerError as error:
@@ -119,6 +161,9 @@ class Producer:
                 (call.answer,) = cursor.fetchone()
                 if call.answer == "{}":  # a refused call creates no queue
                     known |= call.jobs.queues
+        finally:
+            for call, _ in sent:
+                call.wake()
 
     def _store_alone(self, call: _Call, timeout: float) -> None:
         jobs = call.jobs
