@@ -87,16 +87,19 @@ class Database:
         """Return how long to wait for an answer from a server that may wait `timeout` for a lock."""
         return timeout + _GRACE
 
-    def connect(self, *, installs: bool = True, timeout: float | None = None) -> PostgresConnection:
+    def connect(
+        self, *, installs: bool = True, timeout: float | None = None, lock_timeout: float = math.inf
+    ) -> PostgresConnection:
         """Open a connection, and create what the schema lacks.
 
         Args:
             installs: False neither creates nor checks anything.
             timeout: the most seconds to wait for each step. Default: the database's.
+            lock_timeout: lowers the seconds that a statement waits for a lock.
         """
         connection = self._open(self.timeout if timeout is None else timeout)
         try:
-            self._greet(connection, is_checked=installs)
+            self._greet(connection, min(lock_timeout, self.timeout), is_checked=installs)
             if installs:
                 self._install(connection)
         except BaseException:
@@ -127,7 +130,7 @@ class Database:
             # Not chained: the driver's error has the connection's options, with the password.
             raise errors.not_connected(str(error), self.location) from None
 
-    def _greet(self, connection: PostgresConnection, *, is_checked: bool) -> None:
+    def _greet(self, connection: PostgresConnection, lock_timeout: float, *, is_checked: bool) -> None:
         major, minor = divmod(connection.server_version, 10_000)
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
@@ -141,7 +144,7 @@ class Database:
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
                 "was created with: createdb --encoding UTF8 --template template0"
             )
-        lock = max(1, round(self.timeout * 1000))
+        lock = max(1, round(lock_timeout * 1000))
         settings = _SETTINGS.format(commit="on" if commit == "off" else commit, lock=lock, frozen=_FROZEN)
         connection.configure(settings, backend=backend)
 

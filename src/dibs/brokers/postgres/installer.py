@@ -64,7 +64,7 @@ def objects() -> dict[str, list[str]]:
     statements: list[str] = []
     for name in _FILES:
         file = resources.files("dibs.brokers.postgres").joinpath("schema", name)
-        for statement in _STATEMENT.findall(file.read_text("utf-8") if file.is_file() else ""):
+        for statement in _STATEMENT.findall(file.read_text("utf-8")):
             if created := _CREATED.match(statement):
                 statements = found[created[1] or f"{created[2]}.{created[3]}"] = []
             statements.append(statement)
