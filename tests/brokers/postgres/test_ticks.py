@@ -1,0 +1,75 @@
+"""Schedules while several workers tick at once. The conformance suite holds their rules."""
+
+import pytest
+
+from dibs import Every
+from dibs.brokers.postgres.job_table import PostgresJobTable
+from tests.brokers.postgres.gate_races import race_fixture  # noqa: F401
+from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F401
+
+pytestmark = pytest.mark.parametrize("world", ["postgres"], indirect=True)
+
+
+@pytest.fixture
+def postgres_world(world):
+    return world
+
+
+@pytest.fixture
+def app(race, stage):
+    """Its jobs leave no id behind that would reveal a second tick."""
+    return stage.app(schedule=Every(minutes=1, overlap=True), keep=0)
+
+
+@pytest.fixture
+def schedulers(app, stage):
+    """Two schedulers, and a tick that is due."""
+    made = [stage.start(app).scheduler for _ in range(2)]
+    for each in made * 2:
+        each.poll()
+    stage.advance(minutes=1)
+    return made
+
+
+def test_a_worker_that_saw_a_due_tick_does_not_enqueue_it_after_another(stage, race, app, schedulers):
+    slow, fast = schedulers
+
+    with race.stopped(slow.poll, before="try_lock", of=PostgresJobTable) as polled:
+        fast.poll()
+        stage.drain(app, 1)
+    polled.result()
+
+    assert stage.drain(app, 0) == []
+    assert history(app) == ["00:01 done"]
+
+
+def test_a_worker_neither_waits_for_a_tick_in_progress_nor_repeats_it(stage, race, app, schedulers):
+    frozen, other = schedulers
+
+    with race.stopped(frozen.poll, before="make_durable") as polled:
+        other.poll()
+        assert not polled.done()
+    polled.result()
+    other.poll()
+
+    assert stage.drain(app, 1) == ["note@2030-01-07T00:01:00Z"]
+    assert history(app) == ["00:01 done"]
+
+
+def test_a_pause_during_a_tick_loses_neither(stage, race, app, schedulers):
+    with race.stopped(schedulers[0].poll, before="make_durable"):
+        paused = race.blocked(lambda: app.schedules.pause("note"))
+    paused.result()
+
+    assert (app.schedules.get("note").is_paused, history(app)) == (True, ["00:01 waiting"])
+
+
+def test_the_end_of_a_job_during_the_next_tick_loses_neither(stage, race, app, schedulers):
+    schedulers[0].poll()
+    stage.advance(minutes=1)
+
+    with race.stopped(schedulers[0].poll, before="make_durable"):
+        drained = race.blocked(lambda: stage.drain(app, 2))
+
+    assert drained.result() == ["note@2030-01-07T00:01:00Z", "note@2030-01-07T00:02:00Z"]
+    assert history(app) == ["00:01 done", "00:02 done"]
