@@ -11,7 +11,6 @@ from itertools import starmap
 
 import msgspec
 
-from dibs.brokers.postgres import enqueueing
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import numbers
@@ -221,7 +220,7 @@ class PostgresGateTable(GateTable):
         """See `GateTable.hold`."""
         self._look = None
         held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now)))
-        return [enqueueing.shift(row, -self._clock.skew) for row in held]
+        return [rows.shift(row, -self._clock.skew) for row in held]
 
     def make_durable(self, connection: Connection) -> None:
         """See `GateTable.make_durable`."""
