@@ -61,8 +61,8 @@ class Mailbox:
         self._requests = Requests()
         self._answered = 0
         self._room = 0
-        #: The owner's last `take` left room.
-        self._is_hungry = False
+        #: The owner's last `take` left room, or there was none.
+        self._is_hungry = True
         self._arrived: list[Delivery] = []
         self._taken: dict[Receipt, Delivery] = {}
         self._lost: set[Receipt] = set()
