@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.postgres import errors, liveness
+from dibs.brokers.postgres import errors, liveness, worker_session
 from dibs.brokers.sql.consumer import SqlConsumer
-from dibs.errors import AccessRefused, BrokerUnavailable, StoreGone
+from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture, status  # noqa: F401
 from tests.support.proxy import Proxy
@@ -160,6 +160,24 @@ def test_a_refused_outcome_is_reported_and_kept(postgres_world):
         receive(consumer, 1)
 
     postgres_world.sql("GRANT INSERT ON dibs.dibs_finished TO app")
+    consumer.close()
+    assert status(postgres_world, delivery) == "done"
+
+
+def test_heartbeats_go_on_while_an_outcome_waits_for_a_lock(postgres_world, monkeypatch):
+    monkeypatch.setattr(liveness, "LEASE", 1.0)
+    monkeypatch.setattr(worker_session, "_LOCK_TIMEOUT", 0.05)
+    consumer, delivery = hold(postgres_world)
+    consumer.run_in_background()
+    with closing(postgres_world.connect(autocommit=False)) as blocker:
+        blocker.execute("SELECT FROM dibs.dibs_states FOR UPDATE")
+        consumer.settle([(delivery, Done())])
+
+        with pytest.raises(BrokerBusy):
+            receive(consumer, 1)
+        ((now,),) = postgres_world.sql("SELECT now()")
+        until(lambda: postgres_world.sql("SELECT 1 FROM dibs.dibs_sessions WHERE beat > %s", [now]))
+
     consumer.close()
     assert status(postgres_world, delivery) == "done"
 

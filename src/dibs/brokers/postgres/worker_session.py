@@ -21,6 +21,8 @@ from dibs.ledger.snapshot import WorkerInfo
 
 #: Seconds between two notifications of ends. A caller keeps looking for longer than that after each.
 _ANNOUNCE_EVERY = 0.01
+#: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
+_LOCK_TIMEOUT = 2.0
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
@@ -35,7 +37,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     """
 
     def __init__(self, database: Database, queues: Sequence[str], earlier: Identity | None) -> None:
-        connection = database.connect()
+        connection = database.connect(lock_timeout=_LOCK_TIMEOUT)
         # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
         connection.timeout = max(connection.timeout, liveness.LEASE)
         try:
