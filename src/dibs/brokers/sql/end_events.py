@@ -10,40 +10,44 @@ import functools
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.sql.changes import JobEnded
-from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.sql.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.tables.connection import Connection
 from dibs.model.headers import SCHEDULE
+from dibs.model.message import now_ms
 from dibs.schedules.changes import TickEnded, apply, summarize_error
 
 #: Returns the schedules with a prefix.
 _OpenTable = Callable[[str], ScheduleTable]
 
 
-def handle(connection: Connection, jobs: JobTable, events: Sequence[JobEnded], prefix: str) -> None:
+def lock_names(events: Sequence[JobEnded]) -> set[str]:
+    """Return the keys for `JobTable.lock` that `handle` needs for these ends."""
+    ticks = [event for event in events if event.headers and SCHEDULE in event.headers]
+    return {lock_name(prefix) for event in ticks for prefix in _possible_prefixes(event)}
+
+
+def handle(connection: Connection, events: Sequence[JobEnded], prefix: str) -> None:
     """Store what follows from these ends. A job without headers must cost no statement.
 
     Args:
-        connection: in the write transaction.
-        jobs: the engine's statements.
+        connection: in the write transaction, which has the locks `lock_names`.
         events: at least one.
         prefix: the caller's namespace with its dot, or "". A worker also recovers the jobs of other namespaces.
     """
     ticks = [(each, name) for each in events if each.headers and isinstance(name := each.headers.get(SCHEDULE), str)]
     if ticks:
-        jobs.lock(connection, {lock_name(each) for event, _ in ticks for each in _possible_prefixes(event)})
         tables = functools.cache(functools.partial(ScheduleTable, connection))
         for event, name in ticks:
-            _record_tick(tables, event, name, prefix, jobs.now())
+            _record_tick(tables, event, name, prefix)
 
 
-def _record_tick(open_table: _OpenTable, event: JobEnded, name: str, prefix: str, now: int) -> None:
+def _record_tick(open_table: _OpenTable, event: JobEnded, name: str, prefix: str) -> None:
     """Add a job's outcome to its schedule's history, which lasts longer than the job's `keep`."""
     if event.status == "purged" or event.status == "moved":  # noqa: PLR1714 -- narrows the type
         return  # the next tick finds that the job is gone
     error = summarize_error(event.reason, event.error) if event.status == "dead" else None
     if (table := _find_table(open_table, event, name, prefix)) is not None:
-        apply(table, TickEnded(name, event.id, event.status, now, error))
+        apply(table, TickEnded(name, event.id, event.status, now_ms(), error))
 
 
 def _find_table(open_table: _OpenTable, event: JobEnded, name: str, prefix: str) -> ScheduleTable | None:

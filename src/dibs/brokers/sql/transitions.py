@@ -362,7 +362,8 @@ class Transaction:
     def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
         """Complete a statement that ended or deleted jobs. `deleted` has the ids of those whose rows are gone."""
         if events:
-            end_events.handle(self._connection, self._jobs, events, self._prefix)
+            self._jobs.lock(self._connection, end_events.lock_names(events))
+            end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
         if deleted:
             self._jobs.forget(self._connection, deleted)
