@@ -101,3 +101,12 @@ def test_a_body_over_the_limit(postgres_world):
 
     with pytest.raises(MessageTooLarge, match="at most 134217728"):
         broker.send([job("mail", bytes(broker.capabilities.body_bytes + 1))])
+
+
+def test_the_storage_check_fails_once_the_server_is_read_only(postgres_world):
+    broker = postgres_world.open()
+    broker.check_storage()
+
+    read_only = postgres_world.node.configured(default_transaction_read_only="on")
+    with read_only, pytest.raises(BrokerUnavailable, match="is read-only"):
+        broker.check_storage()

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers import read
+from dibs.brokers.postgres import database
 from dibs.brokers.postgres.binding import bind
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.database import Database
@@ -105,6 +106,22 @@ def test_a_snapshot_does_not_see_later_commits(postgres_world, url):
         postgres_world.sql("INSERT INTO dibs.dibs_queues (name) VALUES ('later')")
 
         assert connection.execute(NAMES).fetchall() == before == []
+
+
+def test_the_server_ends_the_transaction_of_a_frozen_client(postgres_world, url, monkeypatch):
+    postgres_world.open().queues()
+    monkeypatch.setattr(database, "_FROZEN", 0.05)
+
+    def freeze():
+        with connection.transaction():
+            connection.execute(ADD, ("contested",))
+            connection.flush()
+            postgres_world.sql("INSERT INTO dibs.dibs_queues (name, paused) VALUES ('contested', 1)")
+
+    with connected(url) as connection, pytest.raises(ConnectionLost):
+        freeze()
+
+    assert postgres_world.sql("SELECT paused FROM dibs.dibs_queues") == [(1,)]
 
 
 def test_a_silent_server_ends_the_wait(postgres_world):

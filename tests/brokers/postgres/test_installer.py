@@ -1,6 +1,8 @@
 """The schema is created on first use, by any number of processes, and only where something is missing."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
+from importlib import resources
 from urllib.parse import quote
 
 import pytest
@@ -103,3 +105,13 @@ def test_a_dropped_schema_is_reported_and_created_again(postgres_world):
         broker.send([job("mail")])
 
     assert run_one_job(broker)
+
+
+def test_every_object_of_the_schemas_files_is_created_and_found(postgres_world):
+    files = resources.files("dibs.brokers.postgres").joinpath("schema").iterdir()
+    written = [name for file in files for name in re.findall(r"(?m)^CREATE [A-Z ]+ (\w+)", file.read_text())]
+
+    with postgres_world.open()._engine.session() as session:
+        assert installer.missing(session.connection, "dibs") == []
+
+    assert sorted(written) == sorted(name for name in installer.objects() if "." not in name)
