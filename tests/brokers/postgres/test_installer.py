@@ -7,11 +7,11 @@ from urllib.parse import quote
 
 import pytest
 
-from dibs.brokers.postgres import installer
+from dibs.brokers.postgres import database, installer
 from dibs.cli.main import main
 from dibs.errors import AccessRefused, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done
-from tests.support.waiting import job, receive, until
+from tests.support.waiting import TIMEOUT, job, receive, until
 
 ODD_NAME = "A \"b'; $$ $x$ \\ %s ? :c {d} dibs_é"
 ADDED_COLUMN = {"dibs_queues.added": ["ALTER TABLE dibs_queues ADD COLUMN added integer"]}
@@ -66,6 +66,7 @@ def test_an_upgrade_that_waits_for_a_table_lets_others_work(postgres_world, monk
     old.send([job("mail")])
     known = installer.objects()
     monkeypatch.setattr(installer, "objects", lambda: known | ADDED_COLUMN)
+    monkeypatch.setattr(database, "_GRACE", TIMEOUT)
     with ThreadPoolExecutor(1) as pool, postgres_world.connect(autocommit=False) as application:
         application.execute("SELECT FROM dibs.dibs_queues")
 
