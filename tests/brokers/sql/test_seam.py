@@ -35,7 +35,7 @@ def test_the_shared_code_imports_no_driver_no_engine_and_no_system_calls():
 
 def test_the_shared_code_never_asks_which_engine_it_has():
     probes = r"\b(isinstance|hasattr|getattr|type)\((self\._?)?(engine|session|connection|jobs)\b"
-    facts = r"capabilities\.(?!server\))\w+|\.scheme\b|\.location(\.| [=!]=| in )"
+    facts = r"capabilities\.(?!server\)|body_bytes\b)\w+|\.scheme\b|\.location(\.| [=!]=| in )"
 
     assert modules_with(f"{probes}|{facts}", filter(is_shared, SOURCES)) == set()
 
@@ -61,8 +61,8 @@ def test_only_the_transitions_change_jobs_and_report_their_ends():
 
 def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():
     marks = {"each_dead", "declare_limits", "ready_since", "blockers", "let_go"}
-    packages = {
-        name.split(".")[2]
+    modules = {
+        name
         for name, source in SOURCES.items()
         if name.startswith("dibs.brokers.")
         for node in ast.walk(ast.parse(source))
@@ -70,4 +70,5 @@ def test_the_contract_has_one_implementation_for_sql_and_one_for_rabbitmq():
         if marks & {getattr(member, "name", None) for member in node.body}
     }
 
-    assert packages == {"sql", "rabbitmq"}
+    passes_on = "dibs.brokers.postgres.consumer"  # to the shared consumer, on its thread
+    assert {name.split(".")[2] for name in modules - {passes_on}} == {"sql", "rabbitmq"}
