@@ -56,5 +56,9 @@ class CommitListener:
     def _listen(self, conninfo: str) -> None:
         if conninfo not in self._connections:
             connection = self._connections[conninfo] = psycopg.connect(conninfo, autocommit=True)
-            connection.add_notify_handler(lambda notice: self._report(self._actions.pop(notice.payload)))
+            connection.add_notify_handler(self._receive)
             connection.execute(f"LISTEN {self._channel}".encode())
+
+    def _receive(self, notice: psycopg.Notify) -> None:
+        if (action := self._actions.pop(notice.payload, None)) is not None:  # a database may have several addresses
+            self._report(action)
