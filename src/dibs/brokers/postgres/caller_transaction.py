@@ -1,7 +1,7 @@
 """Stores jobs in the application's own transaction, with one statement that takes no lock but those of its ids.
 
 Other transactions would have to wait for a new schema or queue, so these are committed beforehand on dibs'
-own connection. Each login is checked once, by a query that cannot fail, so the statement aborts no transaction.
+own connection. Each login is checked once, by queries that cannot fail, so the statement aborts no transaction.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import transaction
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
 
+_IDENTITY = "SELECT dibs_installation_1(), current_database()::text"
+#: A copy of a database has the same installation id.
+_IS_NAMED = "SELECT current_database()::text = $1"
 _LACKING = rights.LACKING.replace("?", "$1")
 _ENQUEUE = f"{enqueueing.ENQUEUE.replace('?', '$1')} WHERE current_setting('transaction_read_only') = 'off'"
 
@@ -35,6 +38,7 @@ class CallerTransactions:
         self._database = database
         self._session = session
         self._enqueue = f"SELECT ({database.qualify(_ENQUEUE)})"
+        self._installation = self._name = ""
         #: The queues that exist, and the logins that have passed the check.
         self._queues: set[str] = set()
         self._logins: set[tuple[object, ...]] = set()
@@ -61,7 +65,7 @@ class CallerTransactions:
             self._prepare(jobs.queues)
         self._check(caller)
         text = enqueueing.encode(
-            jobs, skew=database.clock.skew, installation=database.installation, notify=database.may_notify
+            jobs, skew=database.clock.skew, installation=self._installation, notify=database.may_notify
         )
         if (answer := caller.fetch(self._enqueue, text)) is None:
             raise UsageError("The connection's transaction is read-only, or on a standby. Nothing was stored.")
@@ -77,7 +81,9 @@ class CallerTransactions:
     def _add_queues(self, queues: set[str]) -> None:
         with self._session() as session:
             with session.read():
-                known = {name for name, _ in session.connection.execute(counts.NAMES)}
+                names = session.connection.execute(counts.NAMES)
+                self._installation, self._name = session.connection.execute(_IDENTITY).fetchone()
+                known = {name for name, _ in names}
             if missing := queues - known:
                 with transaction(session) as changing:
                     changing.add_queues(sorted(missing))
@@ -88,7 +94,7 @@ class CallerTransactions:
         key = login["host"], login["port"], login["dbname"], login["user"]
         if key in self._logins:
             return
-        if (answer := caller.fetch(_LACKING, database.schema)) is None:
+        if not caller.fetch(_IS_NAMED, self._name) or (answer := caller.fetch(_LACKING, database.schema)) is None:
             raise UsageError(
                 f"The connection is to the database {login['dbname']!r} on {login['host']}, but the app's jobs are "
                 f"in {database.location}. Use a connection to the same database, or enqueue without one."
