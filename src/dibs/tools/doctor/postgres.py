@@ -84,7 +84,7 @@ def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
 
 def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
     name = f"schema {server.schema_name!r}"
-    by_administrator = f"{scene.command('schema')}  # prints the SQL, which role {server.role!r} may not run"
+    by_administrator = scene.command("schema", role=server.role) + "  # prints the SQL for an administrator"
     if not server.has_tables:
         by_worker = f"{scene.worker_command()}  # creates them; or set {url_setting()} to the right database"
         yield Finding(

@@ -1,0 +1,87 @@
+"""What the doctor finds in a PostgreSQL server."""
+
+import pytest
+
+from dibs.tools.doctor import postgres
+from tests.tools.doctor.looking import found, look
+
+
+@pytest.fixture
+def world(postgres_world):
+    postgres_world.open().queues()
+    return postgres_world
+
+
+def findings(url):
+    """The tests' server runs without fsync."""
+    return {name: finding for name, finding in found(look(url)).items() if "fsync" not in finding.what}
+
+
+def test_a_healthy_server_has_no_finding(world):
+    scene = look(world.url)
+
+    assert scene.facts.server.startswith("PostgreSQL ")
+    assert (scene.facts.not_asked, scene.troubles) == ([], [])
+    assert [finding.what for finding in found(scene).values()] == ["The server runs with fsync off."]
+
+
+def test_a_missing_schema_is_a_problem_and_is_not_created(postgres_world):
+    with postgres_world.node.role() as user:
+        limited = findings(postgres_world.url_for(user=user))
+
+    assert findings(postgres_world.url)["no-tables"].mend.startswith("dibs worker")
+    assert list(limited) == ["no-tables"]
+    assert limited["no-tables"].mend.startswith("dibs schema")
+    assert postgres_world.sql("SELECT to_regnamespace('dibs')") == [(None,)]
+
+
+def test_missing_rights_are_named_with_the_sql_that_grants_them(world):
+    with world.node.role() as user:
+        url = world.url_for(user=user)
+        finding = findings(url)["missing-rights"]
+        world.sql(finding.mend.partition(": ")[2])
+        mended = findings(url)
+        world.sql(f"REVOKE DELETE ON dibs.dibs_calls FROM {user.partition(':')[0]}")
+
+        assert finding.what.endswith("lacks USAGE on the schema.")
+        assert mended == {}
+        assert findings(url)["missing-rights"].what.endswith("lacks DELETE on dibs_calls.")
+
+
+@pytest.mark.parametrize(
+    ("change", "name", "severity"),
+    [
+        ("UPDATE dibs.dibs_meta SET version = 2", "newer-schema", "problem"),
+        ("DELETE FROM dibs.dibs_meta", "older-schema", "problem"),
+        ("DROP FUNCTION dibs.dibs_enqueue_1", "older-schema", "warning"),
+    ],
+)
+def test_a_schema_of_another_version_is_named_and_left_alone(world, change, name, severity):
+    world.sql(change)
+
+    for _ in range(2):
+        assert [(each.name, each.severity) for each in findings(world.url).values()] == [(name, severity)]
+
+
+def test_a_pooler_is_named(world, pgbouncer):
+    assert list(findings(world.url_for(port=pgbouncer.port))) == ["pooler"]
+
+
+def test_a_read_only_server_is_a_problem(world):
+    world.sql(f"ALTER DATABASE {world.database} SET default_transaction_read_only = on")
+
+    assert list(findings(world.url)) == ["read-only"]
+
+
+def test_the_oldest_snapshot_is_named_with_the_sql_that_ends_it(world, monkeypatch):
+    with world.connect(application_name="pg_dump") as oldest, world.connect() as newer:
+        for connection in (oldest, newer):
+            connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+            world.sql("DO $$ BEGIN FOR i IN 1..20 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
+        assert findings(world.url) == {}
+        monkeypatch.setattr(postgres, "_OLD_TRANSACTIONS", 20)
+
+        finding = findings(world.url)["old-snapshot"]
+
+        assert f"process {oldest.info.backend_pid} (postgres, pg_dump) has blocked vacuum" in finding.what
+        assert finding.mend.endswith(f"SELECT pg_terminate_backend({oldest.info.backend_pid})")
