@@ -4,10 +4,9 @@ FROM python:3.13-slim
 # dibs is not on PyPI. In your own project, copy its wheel instead: see docs/start/install.md.
 COPY pyproject.toml README.md LICENSE /opt/dibs/
 COPY src /opt/dibs/src
-RUN pip install --no-cache-dir /opt/dibs fastapi uvicorn
+RUN pip install --no-cache-dir "/opt/dibs[postgres]" fastapi uvicorn
 
-# A new volume inherits the owner of /data.
-RUN useradd --create-home shop && install -d -o shop /data
+RUN useradd --create-home shop
 WORKDIR /app
 COPY examples/docker/shop.py ./
 USER shop

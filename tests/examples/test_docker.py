@@ -3,11 +3,11 @@
 import re
 import shutil
 import subprocess
-from pathlib import Path
 
 import httpx
 import yaml
 
+from dibs.brokers import read
 from dibs.cli.main import _parser
 from tests.docs.reader import Reader
 from tests.support.waiting import TIMEOUT, until
@@ -25,20 +25,22 @@ def test_the_image_copies_files_that_exist():
     assert {(context / name).exists() for name in copied.split()} == {True}
 
 
-def test_the_services_share_the_folder_of_the_database():
-    database = Path(WORKER["environment"]["DIBS_URL"].removeprefix("sqlite:///"))
+def test_the_services_log_in_to_the_database_of_the_example():
+    address = read(WORKER["environment"]["DIBS_URL"])
+    ((host, _),) = address.hosts
+    login = {"POSTGRES_USER": address.user, "POSTGRES_PASSWORD": address.password, "POSTGRES_DB": address.path}
 
     assert WEB["environment"] == WORKER["environment"]
-    assert WEB["volumes"] == WORKER["volumes"] == [f"queue:{database.parent}"]
+    assert SERVICES[host]["environment"] == login
 
 
 def test_docker_waits_longer_than_the_worker():
     assert int(WORKER["stop_grace_period"].removesuffix("s")) > _parser().parse_args(WORKER["command"][1:]).grace
 
 
-def test_the_worker_answers_a_request_to_the_web_server(tmp_path):
+def test_the_worker_answers_a_request_to_the_web_server(tmp_path, postgres_world):
     shutil.copy(EXAMPLE / "shop.py", tmp_path)
-    place = {"cwd": tmp_path, "env": Reader(tmp_path).environment}
+    place = {"cwd": tmp_path, "env": Reader(tmp_path).environment | {"DIBS_URL": postgres_world.url}}
     log = tmp_path / "web.log"
     with (
         log.open("w") as output,
