@@ -116,7 +116,7 @@ class SqlSource:
         stored = {self._prefix + queue for queue in queues}
         place = (-1, -1)
         try:
-            while found := list(starmap(rows.MovingRow, self._select(_MARKED, place))):
+            while found := self._read_marked(place):
                 place = (found[-1].receipt, found[-1].seq)
                 pieces = [self._piece(row, is_doubtful=True) for row in found if row.queue in stored]
                 for _, alike in groupby(pieces, key=lambda piece: piece.letter is None):
@@ -163,6 +163,12 @@ class SqlSource:
         self._recoverer = None
         self._opened.close()
 
+    def _read_marked(self, after: tuple[int, int]) -> list[rows.MovingRow]:
+        """Return a batch of marked jobs, with times by this machine's clock."""
+        with self._engine.session() as session, session.read():
+            marked = starmap(rows.MovingRow, session.connection.execute(_MARKED, after))
+            return [rows.shift(row, -session.jobs.skew) for row in marked]
+
     def _take_over(self) -> None:
         """Requeue the jobs of dead workers, because no live worker may be left to do it.
 
@@ -202,9 +208,9 @@ class SqlSource:
             is_doubtful=is_doubtful,
         )
 
-    def _select(self, statement: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
+    def _select(self, statement: str) -> list[tuple[Any, ...]]:
         with self._engine.session() as session, session.read():
-            return session.connection.execute(statement, values).fetchall()
+            return session.connection.execute(statement).fetchall()
 
 
 class SqlSink:
@@ -260,7 +266,7 @@ class SqlSink:
         elif (fault := _try_insert(session, changing, pieces)) is None:
             return {}
         elif session.jobs.is_duplicate(fault):
-            if len(pieces) == 1 and _is_same(session.connection, pieces[0].message):
+            if len(pieces) == 1 and _is_same(session, pieces[0].message):
                 return {}
             why = f"Its id is in use by another job in {self._engine.location}."
         else:
@@ -284,11 +290,12 @@ def _try_insert(session: Session, changing: Transaction, pieces: Sequence[MoveIt
     return None
 
 
-def _is_same(connection: Connection, message: Message) -> bool:
+def _is_same(session: Session, message: Message) -> bool:
     """Tell whether the job with this id is this message: it has arrived before, and may have run since."""
-    if (row := connection.execute(_TAKEN, (message.id,)).fetchone()) is None:  # another writer has just deleted it
+    if (row := session.connection.execute(_TAKEN, (message.id,)).fetchone()) is None:  # it was just deleted
         return False
     task, enqueued, body = row
+    enqueued = enqueued and enqueued - session.jobs.skew
     return (
         task == message.task
         and _in_seconds(enqueued) == _in_seconds(message.enqueued)  # RabbitMQ keeps only whole seconds
