@@ -9,9 +9,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import TracebackType
+
+import pytest
 
 from dibs import Dibs
 from dibs.brokers import connect
@@ -23,11 +25,15 @@ from tests.crash import tasks
 from tests.support.evidence import Event, events
 from tests.support.rabbit_node import Node
 from tests.support.workers import ROOT, Worker
+from tests.support.worlds_postgres import PostgresWorld
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-#: Every direction there is.
-ROUTES = ["sqlite-sqlite", "sqlite-rabbitmq", "rabbitmq-sqlite"]
-#: Each broker as the source and as the target, once.
+_POSTGRES = pytest.mark.postgres
+#: Each broker as the source and as the target, and a move within one kind of broker.
+ROUTES = ["sqlite-sqlite", "sqlite-rabbitmq", "rabbitmq-sqlite", pytest.param("postgres-postgres", marks=_POSTGRES)]
+#: The directions between PostgreSQL and another kind of broker.
+POSTGRES_ROUTES = ["sqlite-postgres", "postgres-sqlite", "rabbitmq-postgres", "postgres-rabbitmq"]
+#: SQLite and RabbitMQ as the source and as the target, once.
 EACH_END = ["sqlite-rabbitmq", "rabbitmq-sqlite"]
 
 #: Imports what a mover needs before it says that it is there, so that a kill after that hits its work.
@@ -44,7 +50,11 @@ sys.exit(main(["move", *sys.argv[1:]]))
 class Route:
     """Where jobs are, and where they are to be."""
 
-    def __init__(self, name: str, node: Node, directory: Path) -> None:
+    def __init__(self, name: str, node: Node | None, directory: Path, server=None) -> None:
+        """`node` is the RabbitMQ server and `server` the PostgreSQL server, if the route has such an end."""
+        self._server = server
+        #: The PostgreSQL databases, the origin's first.
+        self.databases = []
         self.namespace = f"t{new_id()[-12:]}"
         self.directory = directory
         self._stack = ExitStack()
@@ -121,6 +131,9 @@ class Route:
     def _url(self, name: str, node: Node, file: str) -> str:
         if name == "sqlite":
             return f"sqlite:///{self.directory / file}"
+        if name == "postgres":
+            self.databases.append(self._stack.enter_context(closing(PostgresWorld(self._server))))
+            return self.databases[-1].url
         world = RabbitWorld(node)
         world.namespace = self.namespace
         self._stack.callback(world.close)

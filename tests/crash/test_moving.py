@@ -24,7 +24,7 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, DeadLetter, Done, Released
 from dibs.tools.move.mover import Mover
 from dibs.tools.move.tally import MoveCounts
-from tests.crash.moving import EACH_END, ROUTES, Route
+from tests.crash.moving import EACH_END, POSTGRES_ROUTES, ROUTES, Route
 from tests.crash.test_broken_rabbitmq import operator
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
@@ -36,8 +36,9 @@ _DAY_MS = 86_400_000
 
 @pytest.fixture(params=ROUTES)
 def any_route(request: pytest.FixtureRequest, rabbit_node: Node, tmp_path: Path) -> Iterator[Route]:
-    """Every direction in turn."""
-    with closing(Route(request.param, rabbit_node, tmp_path)) as made:
+    """Each broker as the source and as the target."""
+    server = request.getfixturevalue("postgres_server") if "postgres" in request.param else None
+    with closing(Route(request.param, rabbit_node, tmp_path, server)) as made:
         yield made
 
 
@@ -125,6 +126,26 @@ def test_all_that_waits_arrives_as_it_was(any_route: Route) -> None:
     assert take(any_route.target, "mail", 3) == {message.id: message for message in messages}
     assert any_route.origin.queues(["mail"])[0].ready == 0
     assert any_route.doubts == []
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("any_route", POSTGRES_ROUTES, indirect=True)
+def test_jobs_in_each_state_move_between_postgresql_and_another_broker(any_route):
+    letters = bury(any_route.origin, full("post"))
+    ready = [full("mail"), job("mail", b"\xff\x00" * 20_000, task="t")]
+    delayed = job("mail", task="t", delay=3600)
+    any_route.origin.send([*ready, delayed])
+
+    mover = any_route.mover()
+    mover.run(["mail", "post"])
+
+    assert mover.tally.moved == {("mail", "ready"): 2, ("mail", "delayed"): 1, ("post", "dead"): 1}
+    assert take(any_route.target, "mail", 2) == {message.id: message for message in ready}
+    assert [(each.message.id, each.error) for each in any_route.target.dead("post", limit=2)] == [
+        (job_id, letter.error) for job_id, letter in letters.items()
+    ]
+    until(lambda: any_route.target.ledger.job(delayed.id))
+    assert any_route.target.ledger.job(delayed.id).due == delayed.due
 
 
 @pytest.mark.releases
