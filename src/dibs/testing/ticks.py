@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import math
 from contextlib import ExitStack, closing
+from typing import cast
 
 from dibs.app import APPS, Dibs
 from dibs.brokers.sql.scheduler import SqlScheduler
@@ -28,7 +29,7 @@ class Ticker:
             if app not in self._schedulers:
                 member = Member(started=now, queues=tuple(app.queue_names), declared=app.schedules._pack())
                 consumer = self._consumers.enter_context(closing(broker.consume([], limit=0)))
-                self._schedulers[app] = consumer.schedule(member)
+                self._schedulers[app] = cast("SqlScheduler", consumer.schedule(member))
         for scheduler in self._schedulers.values():
             while scheduler.poll() == 0:  # it handles one batch at a time
                 pass
