@@ -127,6 +127,11 @@ class PostgresConnection:
         """As 150004 for 15.4."""
         return self._libpq.server_version
 
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a `transaction` block is open."""
+        return bool(self._opening)
+
     def configure(self, settings: str, *, backend: int) -> None:
         """Apply settings to all later transactions.
 
