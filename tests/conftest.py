@@ -77,6 +77,15 @@ def shared_postgres() -> Iterator[PostgresNode]:
         yield node
 
 
+@pytest.fixture(scope="session")
+def installed_template(shared_postgres: PostgresNode) -> str:
+    """A database with dibs' schema. Copying it costs a third of an installation."""
+    made = PostgresWorld(shared_postgres)
+    with closing(made.open()) as broker:
+        broker.queues()
+    return made.database
+
+
 @pytest.fixture
 def postgres_server(shared_postgres: PostgresNode) -> PostgresNode:
     """A running PostgreSQL server, which the test may kill and restart."""
@@ -107,7 +116,8 @@ def make_world(name: str, request: pytest.FixtureRequest) -> World:
             path: Path = request.getfixturevalue("tmp_path")
             return SqliteWorld(path)
         case "postgres":
-            return PostgresWorld(request.getfixturevalue("postgres_server"))
+            server = request.getfixturevalue("postgres_server")
+            return PostgresWorld(server, template=request.getfixturevalue("installed_template"))
         case _:
             from tests.support.worlds_rabbitmq import RabbitWorld
 

@@ -10,13 +10,13 @@ class PostgresWorld:
 
     name = "postgres"
 
-    def __init__(self, node, *, port=None):
-        """Create the database. With `port`, handles connect through that proxy or pooler."""
+    def __init__(self, node, *, port=None, template="template1"):
+        """Copy the database `template`. With `port`, handles connect through that proxy or pooler."""
         self.node = node
         self.database = f"t{secrets.token_hex(4)}"
         self.url = self.url_for(port=port)
         self._handles = []
-        node.sql(f"CREATE DATABASE {self.database} OWNER app STRATEGY file_copy")
+        node.sql(f"CREATE DATABASE {self.database} OWNER app TEMPLATE {template} STRATEGY file_copy")
 
     def url_for(self, *, user="app", port=None):
         """Return the URL for another role (`name:password`), or through a proxy."""
