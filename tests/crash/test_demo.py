@@ -59,8 +59,9 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_demo_begins_anew_where_one_was_killed_with_its_workers(tmp_path: Path) -> None:
-    url = f"sqlite:///{tmp_path}/kept.db"
+@pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
+def test_a_demo_begins_anew_where_one_was_killed_with_its_workers(shared_world: World, tmp_path: Path) -> None:
+    url = shared_world.url
     held = f"""
 broker = connect({url!r}, namespace={NAMESPACE!r})
 broker.send([job({QUEUE!r})])

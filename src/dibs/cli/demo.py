@@ -9,7 +9,9 @@ Run jobs on three workers, and kill one worker in the middle of a job. The demo
 ends with a timeline and the numbers of jobs that were sent, done, lost and run
 twice. The exit code is 1 if a guarantee was broken.
 
-On RabbitMQ the demo leaves empty queues in the namespace dibs-demo.
+With --url the demo leaves empty queues in the namespace dibs-demo. Use a
+direct URL for PostgreSQL: behind a transaction pooler, the killed worker's job
+moves only after 15 seconds, which the demo reports as too late.
 """
 
 

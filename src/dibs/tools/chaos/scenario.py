@@ -86,7 +86,7 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
         if (self.kill_broker is None) != (self.start_broker is None):
             raise BadOption("--kill-broker and --start-broker must be given together.")
         if self.kill_broker is not None and (not self.url or scheme_of(self.url).is_file):
-            raise BadOption("--kill-broker: SQLite has no server to kill. Select a RabbitMQ server with --url.")
+            raise BadOption("--kill-broker: SQLite has no server to kill. Select a server with --url.")
 
 
 def run_chaos(options: ChaosOptions) -> int:
@@ -177,7 +177,8 @@ class _Trial:
         broker, plan = app.broker, self._plan
         if not broker.capabilities.is_shared:
             raise UsageError(
-                f"Workers cannot share {broker.location}, which exists in one process only. Use SQLite or RabbitMQ."
+                f"Workers cannot share {broker.location}, which exists in one process only. "
+                "Use SQLite, PostgreSQL or RabbitMQ."
             )
         if self._has_rival():
             raise UsageError(

@@ -98,6 +98,7 @@ class _Play:
     def __init__(self, url: str, log: Path, fleet: Fleet, screen: Screen) -> None:
         self._url = url
         self._is_file = scheme_of(url).is_file
+        self._is_database = scheme_of(url).is_database
         self._evidence = Evidence(log)
         self._events: list[Event] = []
         self._fleet = fleet
@@ -127,8 +128,8 @@ class _Play:
         broker = app.broker
         if not broker.capabilities.is_shared:
             raise UsageError(
-                f"The demo's workers cannot share {self._url}, which exists in one process only. Use SQLite or "
-                "RabbitMQ."
+                f"The demo's workers cannot share {self._url}, which exists in one process only. Use SQLite, "
+                "PostgreSQL or RabbitMQ."
             )
         self._screen.line(
             (f"dibs demo: {WORKERS} workers compete for {len(FIRST_BATCH | SECOND_BATCH)} jobs, ", "1"),
@@ -138,9 +139,8 @@ class _Play:
         self._say(f"{broker.capabilities.server}, {broker.location}")
         if any(info.consumers for info in broker.queues([QUEUE])):
             raise UsageError(f"Another dibs demo is running at {broker.location}. Wait until it ends.")
-        if self._is_file:
-            with closing(broker.consume([QUEUE], limit=1)) as consumer:
-                consumer.receive(0)  # requeues the jobs of killed workers
+        if self._is_database:
+            _recover(broker)
         self._purge()  # leftovers of an interrupted demo
 
     def _acts(self) -> FinalState:
@@ -244,7 +244,7 @@ class _Play:
 
     def _say_what_is_left(self) -> None:
         """Report what remains. `Broker` cannot delete a queue, because another program's queue may depend on it."""
-        what = "the dibs tables" if self._is_file else f"queues and an exchange named {NAMESPACE}.*"
+        what = "the dibs tables" if self._is_database else f"queues and an exchange named {NAMESPACE}.*"
         self._screen.line(f"Left in the broker (empty): {what}.")
 
     # Output
@@ -291,6 +291,17 @@ class _Play:
 
 def _victim(now: DemoHistory) -> DemoRun | None:
     return next((run for run in now.runs if run.job == VICTIM and run.end is None), None)
+
+
+def _recover(broker: Broker) -> None:
+    """Requeue the jobs of killed workers. In a database, only another worker does that."""
+    deadline = time.monotonic() + _TIMEOUT
+    with closing(broker.consume([QUEUE], limit=1)) as consumer:
+        while time.monotonic() < deadline and any(
+            info.running for info in broker.queues([QUEUE]) if info.name == QUEUE
+        ):
+            consumer.receive(0)
+            time.sleep(_LOOK_EVERY)
 
 
 def _count(broker: Broker) -> int:
