@@ -14,6 +14,8 @@ from playwright.sync_api import Browser, expect, sync_playwright
 from tests.dashboard.scenes import Scene
 from tests.support.waiting import TIMEOUT
 
+#: The first is Chromium without its windows and toolbars, which needs half the processor time.
+_BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 #: It asks nobody outside for anything. Its profile is a new and empty one.
 FLAGS = [
     "--headless",
@@ -45,7 +47,7 @@ def shared_setup(monkeypatch, caches):
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
     """The system's own Chromium. Playwright runs an event loop on this thread, so it must end with the file."""
-    found = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
+    found = next(filter(None, map(shutil.which, _BROWSERS)), None)
     assert found, "There is no Chromium. tools/setup system installs it."
     expect.set_options(timeout=TIMEOUT * 1000)
     with sync_playwright() as playwright:
