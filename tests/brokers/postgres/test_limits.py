@@ -15,19 +15,24 @@ def test_no_key_exceeds_its_limit_while_workers_compete(open_shop, race):
     left = set(ids(shop.app.enqueue_many(calls)))
     running, peaks, lock = Counter(), Counter(), threading.Lock()
 
+    def keys_of(deliveries):
+        return Counter(each.message.json()["args"][0] for each in deliveries)
+
     def work(consumer):
+        held = []
         while left:
             got = receive(consumer, 2, within=0.02)
-            keys = Counter(each.message.json()["args"][0] for each in got)
             with lock:
-                running.update(keys)
+                running.update(keys_of(got))
                 peaks.update(running - peaks)
-            consumer.receive(0)
-            with lock:
-                running.subtract(keys)
+                running.subtract(keys_of(held))
                 for job_id in ids(got):
                     left.remove(job_id)
-            consumer.settle([(each, Done(None)) for each in got])
+            consumer.settle([(each, Done(None)) for each in held])
+            held = got
+        with lock:
+            running.subtract(keys_of(held))
+        consumer.settle([(each, Done(None)) for each in held])
 
     consumers = [shop.consume(queue, api=2) for queue in ("default", "other") * 2]
     list(race.threads.map(work, consumers))

@@ -194,6 +194,17 @@ def test_two_workers_do_not_both_merge_a_call(open_shop, caller, race, postgres_
     assert sorted(ids(claim.result())) == sorted(stored(postgres_world)) == sorted(ids([calls[0], calls[2]]))
 
 
+def test_a_nul_in_keys_and_headers_survives_a_merge(open_shop, caller):
+    shop, text = open_shop(), "a\0 \\u0000 é"
+    task = shop.both.using(headers={"text": text})
+    job = task.enqueue(text, text)
+    (call,) = shop.app.enqueue_in(caller, [task.using(queue="other").prepare(text, text)])
+    caller.commit()
+
+    assert shop.start(job, on=shop.consume("other")).message.headers["text"] == text
+    assert (call.info().id, shop.counts("api")) == (job.id, (1, 0, 0))
+
+
 def test_a_call_that_is_cancelled_before_its_merge_leaves_the_job_alone(open_shop, caller):
     shop = open_shop()
     job = shop.unique.enqueue(1)
