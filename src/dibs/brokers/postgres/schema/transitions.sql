@@ -317,7 +317,7 @@ DECLARE
     seqs bigint[];
     locked text[];
 BEGIN
-    FOR attempt IN 1 .. 100 LOOP
+    LOOP
         BEGIN
             SELECT array_agg(seq), array_agg(id) INTO seqs, locked FROM dibs_calls WHERE id = ANY (ids);
             PERFORM FROM dibs_states WHERE seq = ANY (seqs) FOR UPDATE NOWAIT;
@@ -327,10 +327,12 @@ BEGIN
             END IF;
             RAISE lock_not_available;
         EXCEPTION WHEN lock_not_available THEN
-            PERFORM pg_sleep(attempt / 1000.0);
+            IF clock_timestamp() > statement_timestamp() + current_setting('lock_timeout')::interval THEN
+                RAISE;
+            END IF;
+            PERFORM pg_sleep(0.002);
         END;
     END LOOP;
-    RAISE lock_not_available USING MESSAGE = 'another transaction has kept a job locked for 5 s';
 END $$;
 
 -- Deletes at most `most` jobs in one state whose time has run out between `first` and `cutoff`. Returns their ids, and
