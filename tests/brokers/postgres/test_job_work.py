@@ -4,14 +4,17 @@ from contextlib import closing
 
 import pytest
 
+from dibs.brokers.sql import cancels
+from dibs.brokers.sql.transitions import Transaction
 from dibs.model.message import now_ms
-from dibs.outcome import Done
+from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.brokers.postgres.clerks import HOUR, messages, new_clerk_fixture  # noqa: F401
 from tests.support.waiting import until
 
 MANY = 4000
 #: With this many jobs, each index has as many levels as with `MANY`.
 SOME = 700
+TABLES = ["dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_finished"]
 DAY_MS = 24 * HOUR * 1000
 SNAPSHOTS = """
 SELECT 1 FROM pg_stat_activity WHERE coalesce(backend_xmin, backend_xid) IS NOT NULL AND pid <> pg_backend_pid()
@@ -49,29 +52,64 @@ def test_an_old_snapshot_does_not_make_jobs_more_expensive(postgres_world, new_c
         assert cost_of_a_life(clerk, is_delayed=is_delayed) < 1.5 * fresh
 
 
-def test_waiting_and_finished_jobs_cost_others_nothing_though_the_statistics_are_stale(postgres_world, new_clerk):
+def add_bystanders(clerk, count):
+    """Add jobs in each state, which no other step touches."""
+    clerk.send(messages(3 * count, keep=10_000 * HOUR))
+    clerk.settle(clerk.claim(count), Done())
+    clerk.settle(clerk.claim(count), Dead("failed", "e"))
+    clerk.claim(count)
+    clerk.send(messages(count, priority=0) + messages(count, due=now_ms() + 1000 * DAY_MS))
+
+
+def cost_of_each_step(clerk, doomed):
+    costs = {"life": cost_of_a_life(clerk)}
+
+    def measure(step, action):
+        costs[step] = clerk.work(lambda: action(Transaction(clerk.connection, clerk.jobs)))
+
+    clerk.send(messages(7) + messages(queue="other"))
+    released, retried, dead, dropped, running = clerk.claim(5)
+    (lost,) = doomed.claim()
+    measure("lost", lambda _: clerk.settle([running, running], Released()))
+    (running,) = clerk.claim()
+    measure("release", lambda _: clerk.settle([released], Released()))
+    measure("retry", lambda _: clerk.settle([retried], RetryIn(0, retried.message)))
+    measure("bury", lambda _: clerk.settle([dead, dropped], Dead("failed", "e", crashes=1)))
+    measure("replay", lambda changing: changing.replay("q", [(dead.receipt[0], dead.message.id)]))
+    measure("drop", lambda changing: changing.drop([(dropped.receipt[0], dropped.message.id)]))
+    measure("cancel waiting", lambda _: clerk.cancel(released.message.id))
+    measure("cancel running", lambda _: clerk.cancel(running.message.id))
+    measure("find cancels", lambda _: cancels.held_by(clerk.connection, clerk.id))
+    measure("requeue", lambda changing: changing.leave(doomed.id))
+    measure("hold", lambda changing: changing.hold_for_move([lost.receipt[0]], 1))
+    measure("return", lambda changing: changing.return_from_move([lost.receipt[0]]))
+    measure("purge", lambda changing: changing.purge("other", "ready", 10) + changing.purge("other", "delayed", 10))
+    return costs
+
+
+@pytest.mark.parametrize("earlier", [0, MANY])
+def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(postgres_world, new_clerk, earlier):
     clerk = new_clerk()
-    live_one_life(clerk, SOME)
-    postgres_world.sql("VACUUM ANALYZE dibs.dibs_calls, dibs.dibs_states, dibs.dibs_finished")
-    fresh = cost_of_a_life(clerk)
+    for table in TABLES:
+        postgres_world.sql(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
+    if earlier:
+        live_one_life(clerk, earlier)  # the tables keep their pages, so the planner takes them for sparse
+    postgres_world.sql(f"VACUUM ANALYZE {', '.join(TABLES)}")
+    add_bystanders(clerk, SOME)
 
-    clerk.send(messages(MANY, keep=1000 * HOUR))
-    clerk.settle(clerk.claim(MANY // 2), Done())
-    clerk.claim(MANY // 2)
-    clerk.send(messages(MANY // 2, priority=0) + messages(MANY // 2, due=now_ms() + 100 * DAY_MS))
+    costs = cost_of_each_step(clerk, new_clerk())
 
-    assert cost_of_a_life(clerk) < 1.5 * fresh
+    assert {step: cost for step, cost in costs.items() if cost > SOME / 2} == {}
 
 
 def test_the_tables_stop_growing_when_jobs_are_pruned(postgres_world, new_clerk):
     clerk = new_clerk()
-    tables = ["dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_finished"]
     sizes = []
 
     for _ in range(4):
         live_one_life(clerk, 1000)
         until(lambda: not postgres_world.sql(SNAPSHOTS))
-        postgres_world.sql(f"VACUUM {', '.join(tables)}")
-        sizes += postgres_world.sql("SELECT sum(pg_relation_size(name)) FROM unnest(%s::text[]) AS name", [tables])[0]
+        postgres_world.sql(f"VACUUM {', '.join(TABLES)}")
+        sizes += postgres_world.sql("SELECT sum(pg_relation_size(name)) FROM unnest(%s::text[]) AS name", [TABLES])[0]
 
     assert sizes[-1] < 2 * sizes[0]

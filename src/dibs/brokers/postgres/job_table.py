@@ -141,7 +141,9 @@ UPDATE dibs_states SET state = 2, receipt = CAST(? AS bigint) << {rows.STATE_BIT
 WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY(?) AND state <> 2 FOR UPDATE SKIP LOCKED))
 """  # noqa: S608
 _MOVING = f"""
-SELECT {MOVING} FROM dibs_jobs WHERE seq = ANY(?2) AND receipt >> {rows.STATE_BITS} = ?1
+SELECT {MOVING} FROM unnest(CAST(?2 AS bigint[])) AS wanted,
+    LATERAL (SELECT * FROM dibs_jobs WHERE seq = wanted LIMIT 1) AS found
+WHERE receipt >> {rows.STATE_BITS} = ?1
 """  # noqa: S608
 _IS_MOVING = f"seq = ANY(?) AND receipt < {1 << CLAIM_BITS}"
 _RETURN_FROM_MOVE = f"""

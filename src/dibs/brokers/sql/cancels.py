@@ -15,15 +15,15 @@ from dibs.brokers.sql.workers import receipts_of
 from dibs.brokers.tables.connection import Connection
 
 # Served by the index of the ids.
-_FIND = """
+FIND = """
 SELECT id, state, coalesce(receipt, 0) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
 _REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _REQUESTED = "SELECT job FROM dibs_cancels"
 # Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
-_END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
-_HELD = """
+END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
+HELD = """
 SELECT seq, receipt FROM dibs_jobs
 WHERE id IN (SELECT job FROM dibs_cancels) AND +state = 2 AND +receipt BETWEEN ? AND ?
 """
@@ -39,7 +39,7 @@ def request(
     """
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
-    for job_id, state, receipt in connection.execute(_FIND, (json.dumps(list(locked)), prefix)).fetchall():
+    for job_id, state, receipt in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
         if state >= DEAD:
             answers[job_id] = "over"
             continue
@@ -57,9 +57,9 @@ def requested(connection: Connection) -> set[str]:
 
 def held_by(connection: Connection, worker: int) -> list[Receipt]:
     """Return the receipts of a worker's jobs that have a request."""
-    return connection.execute(_HELD, receipts_of(worker)).fetchall()
+    return connection.execute(HELD, receipts_of(worker)).fetchall()
 
 
 def delete_resolved(connection: Connection) -> None:
     """Delete each request whose job is not running."""
-    connection.execute(_END)
+    connection.execute(END)

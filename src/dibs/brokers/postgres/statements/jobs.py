@@ -1,0 +1,22 @@
+"""PostgreSQL's versions of the statements that find the jobs for a transition.
+
+They have only lookups by key. If the statistics date from empty tables, a join would read all jobs for each row.
+"""
+
+from __future__ import annotations
+
+from dibs.brokers.sql import cancels
+
+_FIND = """
+SELECT id, state, coalesce(receipt, 0) FROM json_array_elements_text(CAST(?1 AS json)) AS wanted,
+    LATERAL (SELECT * FROM dibs_jobs WHERE seq = (SELECT seq FROM dibs_calls WHERE id = wanted) LIMIT 1) AS found
+WHERE starts_with(queue, ?2)
+"""
+_OF_REQUEST = "FROM dibs_states WHERE seq = (SELECT seq FROM dibs_calls WHERE id = job)"
+_END = f"DELETE FROM dibs_cancels WHERE (SELECT state {_OF_REQUEST}) IS DISTINCT FROM 2"  # noqa: S608 -- of constants
+_HELD = f"""
+SELECT seq, receipt FROM dibs_cancels, LATERAL (SELECT seq, receipt {_OF_REQUEST} LIMIT 1) AS found
+WHERE receipt BETWEEN ? AND ?
+"""  # noqa: S608
+
+REPLACED = {cancels.FIND: _FIND, cancels.END: _END, cancels.HELD: _HELD}
