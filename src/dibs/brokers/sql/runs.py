@@ -39,7 +39,7 @@ SELECT id, attempt, started, ended, worker, 'dead', CASE WHEN private = 0 THEN c
 FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3 AND started IS NOT NULL
 """
 # Served by dibs_running: one worker's receipts are a range.
-_ADD_LOST = """
+ADD_LOST = """
 INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
 SELECT id, attempt, started, ?, ?, 'lost' FROM dibs_jobs
 WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ?)
@@ -66,7 +66,7 @@ def add_interrupted(connection: Connection, delivery: Delivery, run: Run, worker
 
 def add_lost(connection: Connection, worker: Worker, most: int, now: int) -> None:
     """Record the runs of a dead worker's first `most` jobs."""
-    connection.execute(_ADD_LOST, (now, worker.name, *receipts_of(worker.id), most))
+    connection.execute(ADD_LOST, (now, worker.name, *receipts_of(worker.id), most))
 
 
 def add_dead(connection: Connection, places: Iterable[tuple[int, str]]) -> None:
