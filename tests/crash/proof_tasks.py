@@ -1,0 +1,16 @@
+"""The app of `dibs chaos --limits`, with one more task, whose jobs run until the test ends them."""
+
+import time
+
+from dibs.tools.chaos.gated_tasks import _PER_KEY
+from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, _recorded, plain_app
+
+app = plain_app
+RELEASE = EVENTS.directory.parent / "release"
+
+
+@app.task(name="hold", queue=PLAIN, limit=_PER_KEY)
+def hold(key: int) -> None:
+    with _recorded():
+        while not RELEASE.exists():
+            time.sleep(PULSE)
