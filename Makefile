@@ -8,13 +8,15 @@ ARGS ?=
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest
-# Most tests wait for servers and workers, so several run at a time; each process has RabbitMQ servers of its own.
+# Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
 MANY := --durations=10 -n 5 --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 4 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 OLDER_SENTRY := sentry-2.78.0
 CLUSTER := tests/crash/test_rabbit_cluster.py
+NEWEST_POSTGRES := 18
+PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
 
 # Runs tests ($2) on a release of RabbitMQ ($1). A release that cannot be installed is named at the end.
@@ -25,7 +27,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-releases check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-postgres test-releases check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -36,8 +38,9 @@ demo: $(VENV)/.installed ## Run jobs on three workers and kill one (sets up .ven
 quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or browser: two minutes
 	$(PYTEST) $(QUICK) $(ARGS)
 
-test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite and RabbitMQ (sets up .venv and the system first)
-	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) $(ARGS)
+test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
+	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
+		--ignore $(PROOF) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
@@ -58,6 +61,11 @@ test-sentry: $(VENV)/.installed-dev newest-python ## Run the Sentry tests with v
 	@tools/releases $(OLDER_SENTRY)
 	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) .releases/$(NEWEST_PYTHON)/bin/python -m pytest -q -n 3 --dist loadfile \
 		-m "not rabbitmq" $$(find tests -name test_sentry.py) $(ARGS)
+
+test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreSQL, and long ones with failovers (needs micromamba)
+	@tools/releases postgresql-$(NEWEST_POSTGRES)
+	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance tests/brokers/postgres $(ARGS)
+	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) -n 3 $(PROOF) $(ARGS)
 
 test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
 	$(PYTEST) $(CLUSTER)
@@ -95,6 +103,7 @@ system: ## Install system packages for the tests, such as RabbitMQ, Go and Chrom
 
 clean: ## Remove .venv and everything that was built
 	rm -rf $(VENV) .bench docs/_build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	for link in .releases/postgresql-*; do [ ! -L $$link ] || rm -rf "$$(readlink $$link)"; done
 	[ ! -e .releases ] || rm -rf --one-file-system .releases  # nothing is mounted there, unless you did it
 
 # The stamps stand in .venv, so that they go when it goes.
