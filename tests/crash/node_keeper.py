@@ -1,4 +1,4 @@
-"""Lets `dibs chaos` kill and restart RabbitMQ nodes that this process owns."""
+"""Lets `dibs chaos` kill and restart servers that this process owns."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -93,6 +93,16 @@ def test_nothing_is_lost_on_sqlite_whoever_is_killed(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.timeout(30 + SLACK + 30)
+def test_nothing_is_lost_on_postgresql_even_if_the_server_is_killed(postgres_world, tmp_path):
+    with kill_options(postgres_world.url, lambda: postgres_world.node, tmp_path) as options:
+        report = chaos(*options, "--seconds", "12", "--jobs", "400", "--seed", "7", directory=tmp_path)
+
+    assert report["told"] > 300
+    assert report["faults"].keys() >= {"broker", "executor", "supervisor"}
+    assert (report["ticks"]["due"] > 0, report["ticks"]["twice"]) == (True, [])
+
+
 @pytest.fixture
 def rabbit_node(tmp_path: Path) -> Iterator[Node]:
     """A server of its own: it is killed again and again, and what other tests did to theirs is not the question."""
@@ -175,6 +185,15 @@ def test_limits_and_unique_keys_hold_under_kills_on_sqlite(tmp_path):
 
     assert_limits_held(report)
     assert "supervisor" in report["faults"]
+
+
+@pytest.mark.timeout(30 + SLACK + 30)
+def test_limits_and_unique_keys_hold_under_kills_on_postgresql(postgres_world, tmp_path):
+    with kill_options(postgres_world.url, lambda: postgres_world.node, tmp_path) as options:
+        report = chaos(*options, *LIMITS, directory=tmp_path)
+
+    assert_limits_held(report)
+    assert report["faults"].keys() >= {"broker", "supervisor"}
 
 
 @pytest.mark.timeout(30 + SLACK + 60)
