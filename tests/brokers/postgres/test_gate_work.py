@@ -4,13 +4,16 @@ import math
 
 import pytest
 
-from dibs import Done
+from dibs import Done, Released
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql import pruner
+from dibs.brokers.sql import pruner, scheduler
 from dibs.brokers.sql.consumer import SqlConsumer
+from dibs.brokers.sql.gate import merges
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
-from tests.support.waiting import receive, until
+from tests.support.waiting import receive
 
+_TABLES = ("dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_waiting")
+_ENTRIES = "SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relnamespace = 'dibs'::regnamespace"
 _PAGES = """
 SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read) FROM pg_statio_user_tables
 WHERE relname IN ('dibs_states', 'dibs_waiting')
@@ -39,10 +42,8 @@ def round_trips(connection, action):
 def test_the_round_trips_of_an_enqueue_do_not_grow_with_its_calls(shop, calls):
     batch = [task.prepare(key // 2) for key in range(calls) for task in (shop.both, shop.skipping)]
     shop.plain.enqueue(1)
-    with shop.app.broker._engine.session() as session:
-        connection = session.connection
 
-    assert round_trips(connection, lambda: shop.app.enqueue_many(batch)) <= 3
+    assert round_trips(connection_of(shop), lambda: shop.app.enqueue_many(batch)) <= 3
 
 
 def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
@@ -57,12 +58,66 @@ def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
     assert cost <= 5
 
 
-def test_an_old_snapshot_does_not_slow_limited_jobs(shop, postgres_world):
-    database = shop.app.broker._engine._database
-    session = PostgresWorkerSession(database, ["default"], None)
+@pytest.fixture
+def session(shop, postgres_world):
+    """The session of a consumer that runs on the test's thread. No table is vacuumed unasked."""
+    for table in _TABLES:
+        postgres_world.sql(f"ALTER TABLE {table} SET (autovacuum_enabled = off)")
+    made = PostgresWorkerSession(shop.app.broker._engine._database, ["default"], None)
     shop.stop(shop.consumer)
-    shop.consumer = SqlConsumer(session, ["default"], prefix="")
+    shop.consumer = SqlConsumer(made, ["default"], prefix="")
     shop.consumers.append(shop.consumer)
+    return made
+
+
+def total(world, query, *connections):
+    """Return a sum of the server's statistics, after these connections have reported theirs."""
+    for connection in connections:
+        for statement in ("SELECT pg_stat_force_next_flush()", "SELECT 1"):
+            connection.execute(statement).fetchall()
+    return int(world.sql(query)[0][0])
+
+
+def connection_of(shop):
+    with shop.app.broker._engine.session() as session:
+        return session.connection
+
+
+def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(shop, session, postgres_world):
+    def fill():
+        shop.app.enqueue_many(shop.both.using(delay=HOUR).prepare(-n, n) for n in range(1, 1001))
+
+    def start():
+        (delivery,) = shop.consumer.receive(1)
+        shop.consumer.settle([(delivery, Released())])
+
+    fill()
+    shop.app.control.purge("default", "delayed")
+    postgres_world.sql(f"VACUUM (ANALYZE, TRUNCATE false) {', '.join(_TABLES)}")  # the pages stay
+    fill()
+    job = shop.skipping.enqueue(1)
+    shop.skipping.using(id="call").enqueue(1)
+    start()
+    costs = {}
+    steps = {
+        "enqueue": lambda: shop.both.enqueue(1, 1),
+        "merge": lambda: shop.skipping.using(priority=9, queue="other").enqueue(1),
+        "claim": start,
+        "resolve": lambda: merges.resolve(session.connection, ["call"]),
+        "tick": lambda: session.connection.execute(scheduler.QUEUE_OF, (job.id,)).fetchall(),
+        "blockers": lambda: shop.app.broker.gate.blockers(job.id),
+        "report": shop.app.broker.gate.report,
+    }
+    for name, step in steps.items():
+        before = total(postgres_world, _ENTRIES, session.connection, connection_of(shop))
+        step()
+        costs[name] = total(postgres_world, _ENTRIES, session.connection, connection_of(shop)) - before
+
+    assert costs.pop("report") < 5000
+    assert {name: cost for name, cost in costs.items() if cost > 500} == {}
+
+
+def test_an_old_snapshot_does_not_slow_limited_jobs(shop, session, postgres_world):
     shop.consumer.declare_limits({"api": 250})
     task = shop.limited.using(expires=HOUR)
 
@@ -73,23 +128,14 @@ def test_an_old_snapshot_does_not_slow_limited_jobs(shop, postgres_world):
             got = receive(shop.consumer, 250, limit=1000) + shop.consumer.receive(1)
             shop.consumer.settle([(each, Done(None)) for each in got])
 
-    def pages_so_far():
-        for statement in ("SELECT pg_stat_force_next_flush()", "SELECT 1"):
-            session.connection.execute(statement).fetchall()
-        return int(postgres_world.sql(_PAGES)[0][0])
-
     def pages_of_a_job():
         shop.app.enqueue_many(task.prepare("key") for _ in range(8))
-        shop.app.broker._engine._shared.close()  # its backend reports its pages as it ends
-        until(lambda: len(postgres_world.backends()) == 1)
         run(shop, 1)
-        before = pages_so_far()
+        before = total(postgres_world, _PAGES, session.connection, connection_of(shop))
         for _ in range(7):
             run(shop, 1)
-        return (pages_so_far() - before) / 7
+        return (total(postgres_world, _PAGES, session.connection, connection_of(shop)) - before) / 7
 
-    for table in ("dibs_states", "dibs_waiting"):
-        postgres_world.sql(f"ALTER TABLE dibs.{table} SET (autovacuum_enabled = off)")
     with postgres_world.connect() as old:
         old.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         pass_jobs()

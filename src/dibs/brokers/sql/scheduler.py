@@ -43,7 +43,7 @@ SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
            || '/' || (SELECT seq FROM sqlite_sequence WHERE name = 'dibs_workers') END
 """
 # Served by the index of the ids.
-_QUEUE_OF = "SELECT queue FROM dibs_jobs WHERE id = ?"
+QUEUE_OF = "SELECT queue FROM dibs_jobs WHERE id = ?1"
 
 
 class SqlScheduler:
@@ -141,7 +141,7 @@ class _Jobs:
         """See `Jobs.enqueue`. Ids are unique per database, so one that another namespace uses gets a number."""
         queue, job_id = self._prefix + job.queue, job.id
         for number in itertools.count(2):
-            if (taken := self._connection.execute(_QUEUE_OF, (job_id,)).fetchone()) is None:
+            if (taken := self._connection.execute(QUEUE_OF, (job_id,)).fetchone()) is None:
                 break
             if taken == (queue,):
                 return job_id

@@ -1,9 +1,9 @@
-"""The gate's report, and the scheduler's view of the workers."""
+"""The gate's reads of jobs, and the scheduler's view of the workers."""
 
 from __future__ import annotations
 
 from dibs.brokers.sql import scheduler
-from dibs.brokers.sql.gate import report
+from dibs.brokers.sql.gate import merges, report
 from dibs.brokers.sql.gate.table import HEADER
 
 _JOIN = """
@@ -21,8 +21,29 @@ SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
             FROM dibs_workers) || '/' || coalesce((SELECT joined FROM dibs_schedulers WHERE namespace = ?1), 0) END
 """
 
+# After a vacuum the planner may expect one row in each table, and would join the view by scanning whole indexes.
+_BY_ID = "(SELECT * FROM dibs_jobs WHERE seq = (SELECT seq FROM dibs_calls WHERE id = {})) AS job"
+_UNFINISHED = """(
+    SELECT * FROM dibs_states,
+    LATERAL (SELECT id, task, headers, enqueued, expires FROM dibs_calls WHERE seq = dibs_states.seq LIMIT 1) AS call
+) AS job"""
+_RESOLVE = """
+SELECT call, job FROM dibs_merges
+WHERE call IN (SELECT value FROM json_each(?)) AND (SELECT seq FROM dibs_calls WHERE id = call) IS NULL
+"""
+
+
+def _reading(statement: str, jobs: str) -> dict[str, str]:
+    """Return the replacement that reads from `jobs` instead of the view."""
+    return {statement: statement.replace("dibs_jobs", jobs).replace(HEADER, "dibs_keys_1(headers)")}
+
+
 REPLACED = {
-    **{each: each.replace(HEADER, "dibs_keys_1(headers)") for each in (report.RUNNING, report.WAITING, report.ONE)},
+    **_reading(report.RUNNING, _UNFINISHED),
+    **_reading(report.WAITING, _UNFINISHED),
+    **_reading(report.ONE, _BY_ID.format(":id")),
+    **_reading(scheduler.QUEUE_OF, _BY_ID.format("?1")),
+    merges.RESOLVE: _RESOLVE,
     scheduler.JOIN: _JOIN,
     scheduler.PEEK: _PEEK,
 }

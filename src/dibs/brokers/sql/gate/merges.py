@@ -9,7 +9,7 @@ from dibs.brokers.tables.connection import Connection
 
 _STORE = "INSERT INTO dibs_merges (call, job) VALUES (?, ?) ON CONFLICT (call) DO UPDATE SET job = excluded.job"
 # Served by the primary key and the index of the ids.
-_RESOLVE = """
+RESOLVE = """
 SELECT call, job FROM dibs_merges
 WHERE call IN (SELECT value FROM json_each(?)) AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = call)
 """
@@ -27,7 +27,7 @@ def store(connection: Connection, merged: Mapping[str, str]) -> None:
 
 def resolve(connection: Connection, ids: Collection[str]) -> dict[str, str]:
     """Return the id of the job for each id. That is the id itself, unless it belongs only to a merged call."""
-    return {each: each for each in ids} | dict(connection.execute(_RESOLVE, (json.dumps(list(ids)),)))
+    return {each: each for each in ids} | dict(connection.execute(RESOLVE, (json.dumps(list(ids)),)))
 
 
 def find_orphans(connection: Connection) -> list[str]:
