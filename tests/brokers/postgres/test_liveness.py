@@ -3,6 +3,7 @@
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from dibs.brokers.postgres import liveness
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
@@ -190,3 +191,15 @@ def test_behind_a_pooler_a_worker_takes_no_lock_and_lives_by_its_lease(postgres_
     assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
     holder.close()
     judge.close()
+
+
+def test_a_freed_key_is_left_only_to_a_worker_whose_status_shows_a_free_slot(postgres_world):
+    broker = postgres_world.open()
+    idle = replace(snapshot("host:1"), slots=1)
+    full = replace(idle, executors=[replace(idle.executors[0], held=1)])
+    for queue, shown in {"idle": idle, "full": full, "ending": replace(idle, is_ending=True)}.items():
+        broker.consume([queue], limit=1).show(shown)
+    broker.consume(["silent"], limit=1)
+
+    with closing(PostgresWorkerSession(broker._engine._database, ["a"], None)) as session:
+        assert list(filter(session.has_idle_worker, ["idle", "full", "ending", "silent", "a"])) == ["idle"]

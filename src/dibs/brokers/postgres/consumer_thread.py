@@ -153,6 +153,7 @@ class ConsumerThread:
     def _exchange(self) -> None:
         """Record the outcomes. If they are plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
+        consumer.settles_at_once = mailbox.is_in_background
         if self._requests.notes or not is_plain(self._requests.outcomes):
             self._record()
             self._polling.hurry()  # an outcome may have freed a key, or made a job ready

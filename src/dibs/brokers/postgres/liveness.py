@@ -12,6 +12,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import math
 import secrets
@@ -59,6 +60,7 @@ SELECT 1 FROM dibs_session_1(?) AS its
 WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
 """
 _READ_STATUS = "SELECT status FROM dibs_session_1(?)"
+_OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
 
 
 class Identity(NamedTuple):
@@ -76,6 +78,20 @@ def is_alive(connection: Connection, worker: Worker) -> bool:
 def read_status(connection: Connection, worker: Worker) -> WorkerInfo | None:
     """Return a worker's last status, or None if it is missing or of another version."""
     (status,) = connection.execute(_READ_STATUS, (worker.id,)).fetchone()
+    return _decode(status)
+
+
+def served_with_room(connection: Connection, me: int) -> set[str]:
+    """Return the queues of the other workers that had a free slot according to their last status."""
+    served: set[str] = set()
+    for queues, stored in connection.execute(_OTHERS, (me,)):
+        status = _decode(stored)
+        if status is not None and not status.is_ending and sum(each.held for each in status.executors) < status.slots:
+            served.update(json.loads(queues))
+    return served
+
+
+def _decode(status: bytes | None) -> WorkerInfo | None:
     try:
         return None if status is None else _STATUS.decode(status)
     except msgspec.DecodeError:

@@ -34,6 +34,8 @@ class PipeliningConsumer(SqlConsumer):
         #: The queues that probably have plain jobs, in the order of their turns.
         self._promising: list[str] = []
         self._next_look = 0.0
+        #: Plain outcomes need no transaction. Their end events then come after the commit, and must store nothing.
+        self.settles_at_once = False
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
 
@@ -90,7 +92,9 @@ class PipeliningConsumer(SqlConsumer):
         return got
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
-        return self._settling_at_once() if is_plain(outcomes) else super()._settling(outcomes)
+        if self.settles_at_once and is_plain(outcomes):
+            return self._settling_at_once()
+        return super()._settling(outcomes)
 
     @contextmanager
     def _settling_at_once(self) -> Iterator[Transaction]:

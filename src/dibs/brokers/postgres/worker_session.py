@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 import time
 from collections.abc import Collection, Sequence
@@ -15,7 +14,7 @@ from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.settlement import Receipt
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sql.workers import Worker, read_all, receipts_of
+from dibs.brokers.sql.workers import Worker, receipts_of
 from dibs.brokers.tables.history import Begun
 from dibs.ledger.snapshot import WorkerInfo
 
@@ -23,6 +22,8 @@ from dibs.ledger.snapshot import WorkerInfo
 _ANNOUNCE_EVERY = 0.01
 #: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
 _LOCK_TIMEOUT = 2.0
+#: Seconds between two readings of the other workers' statuses.
+_SURVEY_EVERY = 0.2
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = "SELECT seq, receipt FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ?"
@@ -49,7 +50,8 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             connection.close()
             raise
         self._queues = {wakeups.WORK + queue: queue for queue in queues}
-        self._next_announcement = 0.0
+        self._next_announcement = self._next_survey = 0.0
+        self._served_with_room: set[str] = set()
         self._depths = Depths(self)
         self.id = self.membership.identity.id
         self.is_open = True
@@ -88,8 +90,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         return True
 
     def has_idle_worker(self, queue: str) -> bool:
-        """Tell whether another worker consumes this queue. The server does not know whether that worker is idle."""
-        return any(each.id != self.id and queue in json.loads(each.queues) for each in read_all(self._connection))
+        """See `WorkerSession.has_idle_worker`. The answer can be a second old."""
+        if (now := time.monotonic()) >= self._next_survey:
+            self._served_with_room = liveness.served_with_room(self._connection, self.id)
+            self._next_survey = now + _SURVEY_EVERY
+        return queue in self._served_with_room
 
     def announce_ends(self) -> None:
         """Queue a notification for the callers that wait for results. It wakes every listener, so it is rare."""
