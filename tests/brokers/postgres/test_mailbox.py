@@ -5,7 +5,7 @@ import math
 import pytest
 
 from dibs.brokers.postgres import mailbox as module
-from dibs.brokers.postgres.mailbox import Mailbox
+from dibs.brokers.postgres.mailbox import Mailbox, Requests
 from dibs.model.message import Delivery
 from dibs.outcome import Done, Run
 from dibs.process.readable import is_readable
@@ -44,3 +44,13 @@ def test_other_outcomes_are_passed_on_at_once_with_the_room_that_they_left(mailb
 
     assert is_readable(mailbox.for_thread, 0.0)
     assert (mailbox.room, mailbox.timeout()) == (count, math.inf)
+
+
+def test_the_owner_still_reports_its_room_if_the_thread_has_collected_the_outcomes_early(mailbox):
+    end(mailbox, SHORT, count=50, of=100)
+
+    assert len(mailbox.collect(Requests()).outcomes) == 50
+
+    assert mailbox.timeout() <= 3600
+    mailbox.take(50)
+    assert (mailbox.room, mailbox.timeout()) == (50, math.inf)

@@ -103,8 +103,8 @@ class ConsumerThread:
     def _serve(self) -> None:
         mailbox = self._mailbox
         while not mailbox.is_abandoned:
-            is_closing = mailbox.is_closing  # read first: all outcomes are posted before it is set
             self._requests = mailbox.collect(self._requests)
+            is_closing = self._requests.is_closing
             try:
                 if self._session.connection.is_closed:
                     self._reconnect()
@@ -154,9 +154,11 @@ class ConsumerThread:
         """Record the outcomes. If they are plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
-        if self._requests.notes or not is_plain(self._requests.outcomes):
+        if not is_plain(self._requests.outcomes):
             self._record()
             self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+        elif self._requests.notes:
+            self._record()
         if not (room := mailbox.room) or not mailbox.is_in_background:
             self._record()
             return

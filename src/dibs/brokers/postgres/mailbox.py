@@ -34,6 +34,8 @@ class Requests(msgspec.Struct):
     outcomes: list[tuple[Delivery, Outcome]] = []
     #: Poll the scheduler, even if it is not due.
     polls_scheduler: bool = False
+    #: These are the last requests.
+    is_closing: bool = False
     #: Counts the owner's posts, so that it can wait for the turn that handles one.
     number: int = 0
 
@@ -66,6 +68,8 @@ class Mailbox:
         self._answered = 0
         #: The monotonic time until which the thread need not be woken for the posted outcomes.
         self._gathers_until = 0.0
+        #: The last `take` has kept its room from the thread.
+        self._is_gathering = False
         self._room = 0
         #: The owner's last `take` left room, or there was none.
         self._is_hungry = True
@@ -99,8 +103,9 @@ class Mailbox:
             return requests.number
 
     def timeout(self) -> float:
-        """Return the seconds until `take` must wake the thread for the posted outcomes. Infinite if there are none."""
-        return self._gathering_left() if self._requests.outcomes and not self._is_thread_woken else math.inf
+        """Return the seconds until `take` must pass outcomes or room on to the thread. They may be infinite."""
+        is_pending = self._is_gathering or (self._requests.outcomes and not self._is_thread_woken)
+        return self._gathering_left() if is_pending else math.inf
 
     def ask(self, limit: int) -> int:
         """Ask for one claim, and return a number for `wait`. The next `take` withdraws the request."""
@@ -134,7 +139,10 @@ class Mailbox:
                     self._gathers_until = 0.0
             self._is_hungry = len(taken) < limit
             room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
-            if self._requests.outcomes and not self._is_thread_woken and self._gathering_left():
+            self._is_gathering = bool(
+                self._requests.outcomes and not self._is_thread_woken and self._gathering_left()
+            )
+            if self._is_gathering:
                 self._room = min(self._room, room)
                 return taken
             had_room, self._room = self._room > 0, room
@@ -179,6 +187,7 @@ class Mailbox:
                 self._is_thread_woken = False
                 self.for_thread.clear()
             new, self._requests = self._requests, Requests(number=self._requests.number)
+            new.is_closing = self.is_closing
         new.notes[:0], new.outcomes[:0] = unfinished.notes, unfinished.outcomes
         new.polls_scheduler |= unfinished.polls_scheduler
         return new
