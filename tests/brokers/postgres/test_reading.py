@@ -109,6 +109,30 @@ def test_a_first_page_costs_the_same_however_many_jobs_there_are(postgres_world,
     assert {name: pages for name, pages in costs.items() if max(pages) > 1.5 * pages[0] + 20} == {}
 
 
+def test_reads_stay_cheap_after_a_vacuum_of_empty_tables(postgres_world, broker):
+    ids = [f"job{number:09}" for number in range(480, 520)]
+    reads = READS | {
+        "endings": lambda broker: broker.ledger.endings(ids),
+        "find": lambda broker: broker.ledger.find(ids),
+    }
+    fill_with(postgres_world, 500)
+    with preparing(postgres_world) as connection:
+        for table in _TABLES:
+            connection.execute(f"ALTER TABLE dibs.{table} SET (vacuum_truncate = off); DELETE FROM dibs.{table}")
+        connection.execute("ALTER TABLE dibs.dibs_calls ALTER seq RESTART")
+        connection.execute("VACUUM ANALYZE")
+        fill(connection, finished=500, waiting=500, now=now_ms())
+
+    def rows_of(read):
+        before = postgres_world.sql("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes")[0][0]
+        pages_of(postgres_world, broker, read)
+        return postgres_world.sql("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes")[0][0] - before
+
+    rows = {name: rows_of(read) for name, read in reads.items()}
+
+    assert {name: count for name, count in rows.items() if count > 3000} == {}
+
+
 def test_counting_reads_no_history_and_each_waiting_job_once(postgres_world, broker):
     fill_with(postgres_world, 5000)
     postgres_world.sql("INSERT INTO dibs.dibs_queues (name) SELECT 'q' || n FROM generate_series(1, 20) n")

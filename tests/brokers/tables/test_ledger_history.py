@@ -40,9 +40,9 @@ def connection() -> Iterator[sqlite3.Connection]:
 @pytest.mark.parametrize(
     ("statement", "index"),
     [
-        (history._OVER, "SEARCH dibs_jobs USING INDEX dibs_over (state=? AND <expr>>? AND <expr><?)"),
-        (history._DEAD, "SEARCH dibs_jobs USING INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
-        (history._RUNS, "SEARCH dibs_jobs USING INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
+        (history.OVER, "SEARCH dibs_jobs USING INDEX dibs_over (state=? AND <expr>>? AND <expr><?)"),
+        (history.DEAD, "SEARCH dibs_jobs USING INDEX dibs_dead (state=? AND queue=? AND ended>?)"),
+        (history.RUNS, "SEARCH dibs_jobs USING INDEX sqlite_autoindex_dibs_jobs_1 (id=?)"),
         (history._UNCOUNTED, "SEARCH dibs_minutes USING PRIMARY KEY (minute=? AND queue=?)"),
     ],
 )

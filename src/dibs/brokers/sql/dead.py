@@ -41,10 +41,10 @@ _RANGE = """
 FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
 AND +seq <= :last ORDER BY ended, seq LIMIT :limit
 """
-_WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
-_CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), coalesce(death_error, '') {_RANGE}"
+WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
+CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), coalesce(death_error, '') {_RANGE}"
 # Served by the index of the ids; the expressions rule out a scan of all dead letters.
-_NAMED = f"""
+NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(:ids)) AND +state = 3 AND queue || '' = :queue
       AND (+ended, seq) > (:ended, :seq) AND +ended < :before
@@ -53,7 +53,7 @@ _PLACE = "SELECT ended, seq FROM dibs_jobs WHERE id = ? AND queue || '' = ? AND 
 _LAST = "SELECT coalesce((SELECT seq FROM dibs_jobs ORDER BY seq DESC LIMIT 1), 0)"
 # Served by the primary key. The id tells whether it is still the same job: a free seq is used again.
 _LETTER = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE seq = ? AND id || '' = ? AND +state = 3"  # noqa: S608
-_SMALL_LETTERS = f"""
+SMALL_LETTERS = f"""
 SELECT seq, {rows.columns(rows.JobRow)} FROM dibs_jobs
 WHERE seq IN (SELECT value FROM json_each(?)) AND +state = 3 AND {queries.BODY_SIZE} <= {BODY_BYTES}
 """  # noqa: S608
@@ -83,7 +83,7 @@ class DeadLetters:
         if selection.ids is not None:
             yield from map(cause_of, self.each(selection, after=None))
             return
-        for found in self._windows(_CAUSES, self._parameters(selection, (-1, -1))):
+        for found in self._windows(CAUSES, self._parameters(selection, (-1, -1))):
             for died, _, _, fits, headers, task, reason, error in found:
                 if fits and tags.match(selection.tags, headers):
                     yield task, reason, error, queries.read_time(died)
@@ -102,7 +102,7 @@ class DeadLetters:
     def _letters(self, places: list[Place]) -> Iterator[DeadLetter]:
         """Yield the letters at these places, except those that were replayed or dropped meanwhile."""
         with self._reading() as connection:
-            found = connection.execute(_SMALL_LETTERS, (json.dumps([seq for seq, _ in places]),)).fetchall()
+            found = connection.execute(SMALL_LETTERS, (json.dumps([seq for seq, _ in places]),)).fetchall()
         small = {(seq, row[0]): row for seq, *row in found}
         for place in places:
             if (row := small.get(place)) is None:
@@ -137,7 +137,7 @@ class DeadLetters:
         """
         parameters = self._parameters(selection, start)
         ids = selection.ids
-        for found in self._windows(_WINDOW, parameters) if ids is None else self._named(parameters, list(ids)):
+        for found in self._windows(WINDOW, parameters) if ids is None else self._named(parameters, list(ids)):
             places = [
                 (seq, job_id)
                 for _, seq, job_id, fits, headers in found
@@ -180,7 +180,7 @@ class DeadLetters:
         for first in range(0, len(ids), BATCH):
             part = json.dumps(ids[first : first + BATCH])
             with self._reading() as connection:
-                found += connection.execute(_NAMED, parameters | {"ids": part}).fetchall()
+                found += connection.execute(NAMED, parameters | {"ids": part}).fetchall()
         found.sort()
         yield from (found[first : first + BATCH] for first in range(0, len(found), BATCH))
 

@@ -38,9 +38,9 @@ NEXT = {
     for state, order in _ORDERS.items()
 }
 #: Parked jobs that are due count as ready.
-_NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"
+NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"
 # Served by dibs_running: no worker has the id 0.
-_MARKED = f"""
+MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs
 WHERE state = 2 AND receipt < {1 << CLAIM_BITS} AND (receipt, seq) > (?, ?) ORDER BY receipt, seq LIMIT {BATCH}
 """  # noqa: S608
@@ -166,7 +166,7 @@ class SqlSource:
     def _read_marked(self, after: tuple[int, int]) -> list[rows.MovingRow]:
         """Return a batch of marked jobs, with times by this machine's clock."""
         with self._engine.session() as session, session.read():
-            marked = starmap(rows.MovingRow, session.connection.execute(_MARKED, after))
+            marked = starmap(rows.MovingRow, session.connection.execute(MARKED, after))
             return [rows.shift(row, -session.jobs.skew) for row in marked]
 
     def _take_over(self) -> None:
@@ -311,7 +311,7 @@ def _find_next(connection: Connection, queue: str, state: MoveState, now: int) -
     found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
     if found or state != "ready":
         return found
-    return connection.execute(_NEXT_PARKED, {"queue": queue, "now": now}).fetchall()
+    return connection.execute(NEXT_PARKED, {"queue": queue, "now": now}).fetchall()
 
 
 def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:

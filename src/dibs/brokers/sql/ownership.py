@@ -20,7 +20,7 @@ WHERE substr(name, 1, length(:prefix)) = :prefix AND substr(name, length(:prefix
     length(:prefix)) = 0
 """
 # Served by the index of the ids.
-_JOBS_IN = """
+JOBS_IN = """
 SELECT id FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' IN (SELECT value FROM json_each(?))
 """
@@ -58,7 +58,7 @@ class Ownership:
         """Return the entries of `jobs`, a mapping to job ids, whose job is not in a foreign queue."""
         if not (queues := self.foreign_queues(connection)):
             return jobs
-        rows = connection.execute(_JOBS_IN, (json.dumps(list(jobs.values())), json.dumps(list(queues))))
+        rows = connection.execute(JOBS_IN, (json.dumps(list(jobs.values())), json.dumps(list(queues))))
         foreign = {job_id for (job_id,) in rows}
         return {asked: job_id for asked, job_id in jobs.items() if job_id not in foreign}
 

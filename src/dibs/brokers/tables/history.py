@@ -55,31 +55,31 @@ FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
 _RECENT_KEEPS = "SELECT DISTINCT keep FROM (SELECT keep FROM dibs_jobs ORDER BY seq DESC LIMIT 500) AS newest LIMIT ?"
 # Served by dibs_over. The range has all jobs with this `keep` that ended in the period, and some others. The last two
 # columns tell whether a job is selected, and back to which time the jobs with this `keep` have been read.
-_OVER = f"""
+OVER = f"""
 SELECT id, task, queue, attempt, started, ended, worker, state,
        ended >= :since AND started IS NOT NULL AND {IN_SCOPE}, ended + keep - :keep
 FROM dibs_jobs WHERE state = :state AND state >= 4 AND ended + keep BETWEEN :since + :keep AND :now + :keep
 ORDER BY ended + keep DESC LIMIT :limit
 """  # noqa: S608
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
-_DEAD = """
+DEAD = """
 SELECT id, task, queue, attempt, started, ended, worker, state FROM dibs_jobs
 WHERE state = 3 AND queue = :queue AND ended >= :since AND started IS NOT NULL ORDER BY ended DESC LIMIT :limit
 """
 _QUEUES = f"SELECT queue FROM (SELECT name AS queue FROM dibs_queues) AS known WHERE {IN_SCOPE}"  # noqa: S608
 # Newest first by the row's number. A deleted job has no runs.
-_RUNS = f"""
+RUNS = f"""
 SELECT job, task, queue, past.attempt, past.started, past.ended, past.worker, outcome
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :limit) AS past JOIN dibs_jobs ON dibs_jobs.id = job
 WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
 """  # noqa: S608
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
-_DEAD_LAST = """
+DEAD_LAST = """
 SELECT id, task, queue, attempt, coalesce(ended, 0), worker, 'dead', reason, coalesce(death_error, error), private
 FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. Runs whose job has since ended or been replayed are left out.
-_FAILED_LAST = f"""
+FAILED_LAST = f"""
 SELECT job, task, queue, past.attempt, coalesce(past.ended, 0), past.worker, outcome, NULL, past.error, private
 FROM (SELECT * FROM dibs_runs ORDER BY rowid DESC LIMIT :most) AS past JOIN dibs_jobs ON dibs_jobs.id = job
 WHERE state < 3 AND {IN_SCOPE} AND outcome IN ('retry', 'lost') AND NOT EXISTS (
@@ -145,13 +145,13 @@ def runs(
     wanted = {"since": since, "now": now, "limit": limit, **scope(prefix, hidden)}
     queues = connection.execute(_QUEUES, wanted).fetchall()
     read = partial(_to_run, prefix=prefix)
-    dead = [map(read, connection.execute(_DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
-    failed = [*map(read, connection.execute(_RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
+    dead = [map(read, connection.execute(DEAD, {**wanted, "queue": queue})) for (queue,) in queues]
+    failed = [*map(read, connection.execute(RUNS, wanted)), *islice(merge(*dead, key=_latest), limit)]
     failed = sorted(failed, key=_latest)[:limit]
     ended, whole_since = [], since
     for (keep,) in connection.execute(_RECENT_KEEPS, (_KEEPS,)).fetchall():
         for state in (4, 5):
-            rows = connection.execute(_OVER, {**wanted, "keep": keep, "state": state}).fetchall()
+            rows = connection.execute(OVER, {**wanted, "keep": keep, "state": state}).fetchall()
             if len(rows) == limit:
                 *_, checked_since = rows[-1]
                 whole_since = max(whole_since, checked_since)
@@ -169,8 +169,8 @@ def failures(connection: Connection, *, limit: int, prefix: str = "", hidden: Co
     wanted = {"limit": limit, "most": _MOST * limit, **scope(prefix, hidden)}
     queues = connection.execute(_QUEUES, wanted).fetchall()
     read = partial(_to_failure, prefix=prefix)
-    dead = [map(read, connection.execute(_DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
-    again = sorted(map(read, connection.execute(_FAILED_LAST, wanted)), key=_when)
+    dead = [map(read, connection.execute(DEAD_LAST, {**wanted, "queue": queue})) for (queue,) in queues]
+    again = sorted(map(read, connection.execute(FAILED_LAST, wanted)), key=_when)
     found: dict[str, Failure] = {}
     for failure in merge(*dead, again, key=_when):
         found.setdefault(failure.id, failure)

@@ -96,15 +96,15 @@ SELECT {select_list(_Summary.__struct_fields__, error="coalesce(death_error, err
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id
 """  # noqa: S608 -- of constants
 # Served by the primary key.
-_BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
+BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
 # Served by the index of the ids.
-_BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
-_BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"  # noqa: S608
-_DETAILS = f"""
+BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
+BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"  # noqa: S608
+DETAILS = f"""
 SELECT id, note, result, {BODY}, {HEADERS}, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id)
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
 """  # noqa: S608
-_PLACES_OF_IDS = """
+PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
 """
 # Served by dibs_runs_of.
@@ -133,13 +133,13 @@ SELECT seq, CASE WHEN {FITS} THEN seq END
 FROM dibs_jobs WHERE task = :task AND seq < :before AND (seq % 1021 = 0 OR {FITS}) ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608
 # Served by the primary key. CASE rules out the indexes of the queues.
-_FITTING_AMONG = f"""
+FITTING_AMONG = f"""
 SELECT seq, seq FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs))
 AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 """  # noqa: S608
 # Served by the primary key, the index of the ids and dibs_tags_of. A job's position is its first row in dibs_tags,
 # so that the next page may be searched by another of its tags.
-_FITTING_TAGGED = f"""
+FITTING_TAGGED = f"""
 SELECT (SELECT min(+number) FROM dibs_tags WHERE job = tag.job), seq, CASE WHEN {FITS} THEN {HEADERS} END
 FROM dibs_tags AS tag LEFT JOIN dibs_jobs ON id = job
 WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
@@ -171,11 +171,11 @@ _BATCH = 10_000
 #: The most jobs of one queue and state that are counted by task. A server's answer cannot be cut short by the clock.
 _MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
-_ENDINGS = """
+ENDINGS = """
 SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND queue || '' BETWEEN ? AND ?
 """
-_EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
+EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
 
@@ -199,7 +199,7 @@ def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = 
         prefix: the namespace with its dot, or "".
         now: in ms since 1970; None is the current time.
     """
-    row = connection.execute(_BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
+    row = connection.execute(BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
     if row is None:
         return None
     info = _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix)
@@ -209,7 +209,7 @@ def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = 
 def find(connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None) -> list[JobInfo]:
     """Return the known jobs among these. See `Ledger.find`, and `job` for the options."""
     now = now_ms() if now is None else now
-    rows = connection.execute(_BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
+    rows = connection.execute(BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
     found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
     detailed = _detailed(connection, [info for info in found if info.status in ENDED])
     return [detailed.get(info.id, info) for info in found]
@@ -267,7 +267,7 @@ def jobs(
         elif time.monotonic() > deadline:
             is_cut = True
             break
-    rows = {row.seq: row for row in starmap(_Summary, connection.execute(_BY_SEQ, (json.dumps(found),)))}
+    rows = {row.seq: row for row in starmap(_Summary, connection.execute(BY_SEQ, (json.dumps(found),)))}
     infos = [_to_info(rows[seq], now=now, prefix=prefix) for seq in found if seq in rows]
     return Page(infos, str(position) if is_cut or len(found) == limit else None, is_cut)
 
@@ -314,7 +314,7 @@ def backlog(
 def endings(connection: Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
     """Return the endings of the ended jobs among these. `prefix`: the namespace with its dot, or ""."""
     bounds = prefix, prefix + _LAST_CHARACTER
-    rows = connection.execute(_ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
+    rows = connection.execute(ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
     return {job_id: _to_ending(values) for job_id, *values in rows}
 
 
@@ -325,7 +325,7 @@ def outcomes(
     ended = endings(connection, ids, prefix=prefix)
     if not (left := [job_id for job_id in ids if job_id not in ended]):
         return {**ended}
-    rows = connection.execute(_EXISTING, (json.dumps(left), prefix, prefix + _LAST_CHARACTER))
+    rows = connection.execute(EXISTING, (json.dumps(left), prefix, prefix + _LAST_CHARACTER))
     existing = {job_id for (job_id,) in rows}
     return {**ended, **{job_id: missing for job_id in left if job_id not in existing}}
 
@@ -344,7 +344,7 @@ def _candidates(
         return
     for first in range(0, len(few), _CHECKED_AT_ONCE):
         batch = few[first : first + _CHECKED_AT_ONCE]
-        yield from connection.execute(_FITTING_AMONG, wanted | {"seqs": json.dumps(batch)})
+        yield from connection.execute(FITTING_AMONG, wanted | {"seqs": json.dumps(batch)})
         if batch[-1] != few[-1]:
             yield batch[-1], None
 
@@ -369,7 +369,7 @@ def _tagged(
     few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
     numbers = tags.search(connection, rarest, wanted["before"], few)
     while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
-        for position, seq, headers in connection.execute(_FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}):
+        for position, seq, headers in connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}):
             yield position, seq if headers and tags.match(selection.tags, headers) else None
 
 
@@ -377,7 +377,7 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
     """Return each `seq` of the selected ids or states, downwards. None if the states have more than `most` jobs."""
     if selection.ids is not None:
         named = json.dumps(list(selection.ids))
-        return [seq for (seq,) in connection.execute(_PLACES_OF_IDS, (named, wanted["before"]))]
+        return [seq for (seq,) in connection.execute(PLACES_OF_IDS, (named, wanted["before"]))]
     if selection.statuses is None:
         return None
     states = {_STATUSES.index(status) for status in selection.statuses}
@@ -424,7 +424,7 @@ def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo
     if not (by_id := {info.id: info for info in infos}):
         return {}
     ids = (json.dumps(list(by_id)),)
-    details, earlier = connection.execute(_DETAILS, ids), connection.execute(_RUNS, ids)
+    details, earlier = connection.execute(DETAILS, ids), connection.execute(_RUNS, ids)
     runs: dict[str, list[list[Any]]] = {}
     for job_id, *run in earlier:
         runs.setdefault(job_id, []).append(run)

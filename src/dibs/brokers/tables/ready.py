@@ -17,7 +17,7 @@ SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = 0 AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
 """
 # Served by dibs_delayed, in its order.
-_DUE = """
+DUE = """
 SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = 1 AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
@@ -33,7 +33,7 @@ def ready_times(connection: Connection, queue: str, *, now: int, extra: int = 0)
         extra: how many of the jobs the caller may discard.
     """
     limit = _FRONT + extra
-    rows = connection.execute(_DUE, (queue, now, limit)).fetchall()
+    rows = connection.execute(DUE, (queue, now, limit)).fetchall()
     priority = 2**63 - 1
     while (priority := connection.execute(NEXT_PRIORITY, (queue, priority)).fetchone()[0]) is not None:
         rows += connection.execute(READY, (queue, priority, limit))

@@ -26,7 +26,7 @@ _INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, ?)"
 # Served by dibs_tags_of.
 _REMOVE = "DELETE FROM dibs_tags WHERE job IN (SELECT value FROM json_each(?))"
 _REMOVE_ORPHANS = _REMOVE + " AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"  # noqa: S608
-_OF_JOBS = """
+OF_JOBS = """
 SELECT number FROM dibs_tags WHERE job IN (SELECT id FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs)))
 AND name || '' = :name AND text BETWEEN :low AND :high AND +number < :before ORDER BY +number DESC
 """
@@ -105,7 +105,7 @@ def search(connection: Connection, tag: TagFilter, before: int, seqs: Sequence[i
     """Yield the numbers of the rows that match, downwards from `before`. With `seqs`, only those of these jobs."""
     parameters = _parameters(tag) | {"before": before}
     if seqs is not None:
-        yield from (number for (number,) in connection.execute(_OF_JOBS, parameters | {"seqs": json.dumps(seqs)}))
+        yield from (number for (number,) in connection.execute(OF_JOBS, parameters | {"seqs": json.dumps(seqs)}))
     elif tag.is_prefix:
         first = connection.execute(_LAST, parameters).fetchone()[0] - _NEWEST
         yield from _numbers(connection, _NEWEST_PREFIX, parameters | {"first": first})

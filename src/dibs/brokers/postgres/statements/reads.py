@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dibs.brokers.sql import moving
-from dibs.brokers.tables import history, queries, ready
+import re
+
+from dibs.brokers.sql import dead, moving, ownership
+from dibs.brokers.tables import history, queries, ready, tags
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.ledger.statistics import Minute
@@ -58,13 +60,54 @@ INSERT INTO dibs_minutes (minute, queue, depth) VALUES (:minute, :queue, :depth)
 ON CONFLICT (minute, queue) WHERE depth IS NOT NULL DO UPDATE SET depth = excluded.depth
 """
 
+# After a vacuum of empty tables, the planner expects one row everywhere until the next analysis. It then joins the
+# tables of dibs_jobs by reading one of them whole for each row of the other. These two forms of the view permit only
+# lookups by key.
+_FROM_STATES = """(
+    SELECT * FROM (
+        SELECT seq, queue, state, priority, due, receipt, returns, keep, started, ended, worker, reason, death_error,
+               note, result, lane, xid
+        FROM dibs_jobs) AS states
+    LEFT JOIN LATERAL (
+        SELECT id, expires, attempt, crashes, suspect, enqueued, unknown_since, private, task, content_type, headers,
+               properties, error, body
+        FROM dibs_calls WHERE seq = states.seq OFFSET 0) AS call ON true) AS jobs"""
+_FROM_CALLS = """LATERAL (
+    SELECT found.* FROM (SELECT seq FROM dibs_calls WHERE {} OFFSET 0) AS call,
+    LATERAL (SELECT * FROM dibs_jobs WHERE seq = call.seq OFFSET 0) AS found) AS jobs"""
+_ID_CONDITION = re.compile(r"(?:dibs_jobs\.)?\b(id (?:IN \(SELECT value FROM json_each\(\S+?\)\)|= \?|= job))")
+
+
+def _by_state(statement: str) -> str:
+    """Make a statement select its jobs' states first, and then look up their calls."""
+    return statement.replace("dibs_jobs", _FROM_STATES)
+
+
+def _by_id(statement: str) -> str:
+    """Make a statement look up its jobs by id. No `?` may come before its one condition on the id."""
+    before, condition, after = _ID_CONDITION.split(statement)
+    return f"{before}true{after}".replace("dibs_jobs", _FROM_CALLS.format(condition))
+
+
+_SELECTING_BY_STATE = (
+    *(queries.BY_SEQ, queries.FITTING_AMONG, tags.OF_JOBS, ready.DUE),
+    *(history.OVER, history.DEAD, history.DEAD_LAST, dead.WINDOW, dead.CAUSES, dead.SMALL_LETTERS),
+    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED),
+)
+_SELECTING_BY_ID = (
+    *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
+    *(queries.FITTING_TAGGED, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
+)
+
 REPLACED = {
-    queries.FITTING: _FITTING,
+    **{statement: _by_state(statement) for statement in _SELECTING_BY_STATE},
+    **{statement: _by_id(statement) for statement in _SELECTING_BY_ID},
+    **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
+    queries.FITTING: _by_state(_FITTING),
     queries.TASKS: _TASKS,
-    **_BACKLOG,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
-    ready.READY: _READY,
-    moving.NEXT["ready"]: _NEXT_TO_MOVE,
+    ready.READY: _by_state(_READY),
+    moving.NEXT["ready"]: _by_state(_NEXT_TO_MOVE),
     history.MINUTES: _MINUTES,
     history.SET_DEPTH: _SET_DEPTH,
 }
