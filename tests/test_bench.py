@@ -9,6 +9,7 @@ import sqlite3
 import struct
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext, suppress
@@ -486,7 +487,11 @@ def test_what_went_wrong_is_told_without_the_places_of_this_machine() -> None:
 
 
 @pytest.mark.slow
-def test_a_failed_installation_says_why(tmp_path: Path) -> None:
+def test_a_failed_installation_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = venvs._run  # installing pip takes seconds, so the environment borrows ours
+    monkeypatch.setattr(venvs, "_run", lambda words: run([*words, "--without-pip"] if "venv" in words else words))
+    monkeypatch.setenv("PYTHONPATH", sysconfig.get_path("purelib"))
+
     with pytest.raises(venvs.InstallFailed, match=r"pip install .*nowhere\.whl failed: \w"):
         venvs.interpreter([str(tmp_path / "nowhere.whl")], tmp_path)
 
