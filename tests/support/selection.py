@@ -4,6 +4,8 @@ import pytest
 
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
 _NOT_QUICK = {"compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "top", "types", "work"}
+#: Files that take minutes.
+_LONGEST = {"test_bench.py", "test_chaos.py", "test_model.py", "test_rabbit_cluster.py"}
 _SLOW_MARKS = {"postgres", "rabbitmq", "slow"}
 
 
@@ -27,10 +29,13 @@ def pytest_collection_modifyitems(config, items):
     if config.getoption("quick"):
         items[:] = [item for item in items if not _SLOW_MARKS & {mark.name for mark in item.iter_markers()}]
     yield
-    # The order stays random within both groups. With the long files first, all processes finish together.
-    items.sort(
-        key=lambda item: item.path.parent.name not in _NOT_QUICK and "rabbitmq" not in item.nodeid.partition("::")[0]
-    )
+    # The order stays random within each group. With the long files first, all processes finish together.
+    items.sort(key=lambda item: (item.path.name not in _LONGEST, not _is_long(item)))
+
+
+def _is_long(item):
+    path = item.nodeid.partition("::")[0]
+    return item.path.parent.name in {*_NOT_QUICK, "conformance"} or "rabbitmq" in path
 
 
 def pytest_configure(config):
