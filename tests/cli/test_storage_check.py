@@ -15,6 +15,12 @@ from tests.support.worlds_sqlite import SqliteWorld
 pytestmark = pytest.mark.slow
 
 
+def wait_idle(shell, scraper, *options):
+    """Let the worker finish a job. It writes just after "worker ready", and would back off if that failed."""
+    shell.ok("enqueue", "tasks:app.add", "1", *options)
+    until(lambda: scraper.value("dibs_jobs_total", queue="default", task="tasks.add", outcome="done") == 1)
+
+
 def assert_not_ready(scraper, cause):
     until(lambda: scraper.get("/readyz")[0] == 503, within=30)
     assert "cannot store jobs" in scraper.get("/readyz")[1]
@@ -35,6 +41,7 @@ def test_health_checks_fail_until_a_full_disk_has_space_again(shell, tmp_path):
     url = f"sqlite:///{volume}/dibs.db"
     try:
         with scraped(shell, "--url", url) as scraper:
+            wait_idle(shell, scraper, "--url", url)
             with (volume / "log").open("wb", buffering=0) as file:
                 file.write(bytes(9_000_000))
 
@@ -50,6 +57,7 @@ def test_health_checks_fail_until_a_full_disk_has_space_again(shell, tmp_path):
 
 def test_a_worker_whose_writes_fail_is_not_ready(shell):
     with scraped(shell) as scraper:
+        wait_idle(shell, scraper)
         (wal,) = shell.directory.glob("*.db-wal")
         resource.prlimit(scraper.worker.pid, resource.RLIMIT_FSIZE, (wal.stat().st_size, resource.RLIM_INFINITY))
 
