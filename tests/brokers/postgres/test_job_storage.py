@@ -1,8 +1,12 @@
 """What is stored of a job: texts that the server refuses, times, statistics, and nothing once it is pruned."""
 
+import inspect
+
 import msgspec
 
 from dibs.brokers.postgres import enqueueing
+from dibs.brokers.postgres.job_table import PostgresJobTable
+from dibs.brokers.sql.job_table import JobTable
 from dibs.ledger.statistics import MINUTE
 from dibs.model.headers import TAGS
 from dibs.model.message import now_ms
@@ -10,6 +14,13 @@ from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture  # noqa: F401
 
 ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
+
+
+def test_no_statement_of_the_default_job_table_is_inherited():
+    methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)}
+
+    # Only the default `claim` and `settle` call the last two.
+    assert methods - vars(PostgresJobTable).keys() == {"now", "read_ready", "drop_large_bodies"}
 
 
 def test_nul_and_lone_surrogates_never_make_a_job_unstorable(new_clerk):

@@ -80,7 +80,7 @@ def cost_of_each_step(clerk, doomed):
     measure("cancel waiting", lambda _: clerk.cancel(released.message.id))
     measure("cancel running", lambda _: clerk.cancel(running.message.id))
     measure("find cancels", lambda _: cancels.held_by(clerk.connection, clerk.id))
-    measure("requeue", lambda changing: changing.leave(doomed.id))
+    measure("recover", lambda _: clerk.recover(doomed))
     measure("hold", lambda changing: changing.hold_for_move([lost.receipt[0]], 1))
     measure("return", lambda changing: changing.return_from_move([lost.receipt[0]]))
     measure("purge", lambda changing: changing.purge("other", "ready", 10) + changing.purge("other", "delayed", 10))

@@ -183,7 +183,7 @@ _DELETE_MOVED = f"DELETE FROM dibs_jobs WHERE {_IS_MOVING} RETURNING {_REMOVED}"
 
 
 class JobTable:
-    """Has no state. Except for `peek`, the caller holds a write transaction. Queue names include the namespace."""
+    """Except for `peek`, the caller holds a write transaction. Queue names include the namespace."""
 
     #: What the driver raises for the values of one row. The transaction can continue after it.
     faults: tuple[type[Exception], ...] = ()

@@ -5,7 +5,7 @@ They have only lookups by key. If the statistics date from empty tables, a join 
 
 from __future__ import annotations
 
-from dibs.brokers.sql import cancels
+from dibs.brokers.sql import cancels, runs
 
 _FIND = """
 SELECT id, state, coalesce(receipt, 0) FROM json_array_elements_text(CAST(?1 AS json)) AS wanted,
@@ -18,5 +18,13 @@ _HELD = f"""
 SELECT seq, receipt FROM dibs_cancels, LATERAL (SELECT seq, receipt {_OF_REQUEST} LIMIT 1) AS found
 WHERE receipt BETWEEN ? AND ?
 """  # noqa: S608
+# Served by dibs_running: one worker's receipts are a range.
+_ADD_LOST = """
+INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
+SELECT id, attempt, started, ?, ?, 'lost'
+FROM (SELECT seq, started FROM dibs_states WHERE state = 2 AND receipt BETWEEN ? AND ? ORDER BY receipt, seq LIMIT ?)
+     AS held, LATERAL (SELECT id, attempt FROM dibs_calls WHERE seq = held.seq LIMIT 1) AS call
+WHERE started IS NOT NULL
+"""
 
-REPLACED = {cancels.FIND: _FIND, cancels.END: _END, cancels.HELD: _HELD}
+REPLACED = {cancels.FIND: _FIND, cancels.END: _END, cancels.HELD: _HELD, runs.ADD_LOST: _ADD_LOST}
