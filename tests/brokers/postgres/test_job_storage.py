@@ -71,6 +71,7 @@ def test_a_batch_that_is_too_large_for_one_statement_is_stored_in_order(new_cler
 
 def test_the_statistics_of_a_past_minute_become_one_row(postgres_world, new_clerk):
     clerk = new_clerk()
+    postgres_world.sql("CREATE PUBLICATION everything FOR ALL TABLES")  # deletes then need a replica identity
     clerk.send(messages(21))
     for _ in range(20):
         clerk.settle(clerk.claim(), Done())

@@ -59,6 +59,8 @@ CREATE TABLE dibs_minutes (
     depth     bigint,                     -- how many jobs waited; the largest counts
     queue     text COLLATE "C" NOT NULL
 ) WITH (vacuum_truncate = off);
+-- Without a key or this, a publication of all tables would refuse every DELETE.
+ALTER TABLE dibs_minutes REPLICA IDENTITY FULL;
 CREATE INDEX dibs_minutes_in_order ON dibs_minutes (minute);
 CREATE UNIQUE INDEX dibs_minutes_counted ON dibs_minutes (minute, queue) WHERE depth IS NOT NULL;
 
