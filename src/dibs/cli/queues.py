@@ -33,7 +33,7 @@ _DESCRIPTION = """\
 List the queues with their numbers of ready, running, delayed and dead jobs,
 and of consumers. "-" means that the broker cannot count it.
 
-On SQLite, all queues are listed. RabbitMQ cannot list its queues, so the names
+SQLite and PostgreSQL list all queues. RabbitMQ cannot list them, so the names
 come from the command line and the app, or else from the ledger.
 """
 _EPILOG = """\
