@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.postgres import errors, liveness, worker_session
+from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
 from dibs.outcome import Done
@@ -38,6 +39,21 @@ def test_a_claim_whose_answer_was_lost_is_requeued_at_no_cost(postgres_world, mo
     (delivery,) = receive(consumer, 1)
 
     assert (delivery.message.id, delivery.returns) == (message.id, 0)
+
+
+def test_a_cut_between_the_round_trips_of_a_claim_strands_no_job(postgres_world, monkeypatch):
+    postgres_world.open().send(sent := [job("a"), *(job("b") for _ in range(3))])
+    consumer = postgres_world.open().consume(["a", "b"], limit=4)
+    collect = PipeliningConsumer.collect_claims
+
+    def collect_and_cut(pipelining):
+        monkeypatch.setattr(PipeliningConsumer, "collect_claims", collect)
+        with closing(pipelining._connection):
+            return collect(pipelining)
+
+    monkeypatch.setattr(PipeliningConsumer, "collect_claims", collect_and_cut)
+
+    assert {each.message.id for each in receive(consumer, 4)} == {each.id for each in sent}
 
 
 def test_an_outcome_whose_answer_was_lost_is_not_reported_as_refused(postgres_world, monkeypatch):

@@ -17,6 +17,7 @@ from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
 from dibs.brokers.sql.transitions import Transaction
+from dibs.errors import BrokerError
 from dibs.model.message import Delivery
 
 #: Seconds for which claims go on without a look into all queues. A unique or limited job, or one that no notification
@@ -86,9 +87,13 @@ class PipeliningConsumer(SqlConsumer):
         if self._claimer.queues:
             return super()._take(ready, due, limit, is_reduced)
         got: list[Delivery] = []
-        while self._promising and len(got) < limit:
-            self.send_claims(limit - len(got))
-            got += self.collect_claims()
+        try:
+            while self._promising and len(got) < limit:
+                self.send_claims(limit - len(got))
+                got += self.collect_claims()
+        except BrokerError:
+            if not got:  # otherwise they would stay held and never run; the next claim meets the error again
+                raise
         return got
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
