@@ -220,6 +220,17 @@ def test_the_callers_settings_neither_matter_nor_change(app, echo, begin):
     assert results(app) == ["日本"]
 
 
+@pytest.mark.parametrize("driver", ["psycopg", "async psycopg"])
+def test_a_connection_that_returns_texts_as_bytes_works(postgres_world, app, echo, driver):
+    with connect(driver, postgres_world.url) as own:
+        own.execute("SET client_encoding = SQL_ASCII")
+
+        own.enqueue(app, echo.prepare("日本"))
+        own.commit()
+
+    assert results(app) == ["日本"]
+
+
 def test_a_schema_that_was_created_again_is_used(postgres_world, app, echo):
     with psycopg.connect(postgres_world.url) as connection:
         app.enqueue_in(connection, [echo.prepare("before")])

@@ -144,13 +144,18 @@ def _fetch_psycopg(connection: Any, statement: str, text: str) -> Any:
     with closing(psycopg.Cursor(connection, row_factory=tuple_row) if is_new else connection.cursor()) as cursor:
         cursor.execute(_to_format(statement), (text,))
         row: Any = cursor.fetchone()
-    return next(iter(row.values() if isinstance(row, Mapping) else row))
+    return _decode(next(iter(row.values() if isinstance(row, Mapping) else row)))
 
 
 async def _fetch_async_psycopg(connection: psycopg.AsyncConnection[Any], statement: str, text: str) -> Any:
     async with psycopg.AsyncCursor(connection, row_factory=tuple_row) as cursor:
         await cursor.execute(_to_format(statement), (text,))
-        return (await cursor.fetchall())[0][0]
+        return _decode((await cursor.fetchall())[0][0])
+
+
+def _decode(value: Any) -> Any:
+    """psycopg returns a text as bytes if the connection's encoding is SQL_ASCII."""
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
 def _to_format(statement: str) -> Any:
