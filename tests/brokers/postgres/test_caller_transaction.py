@@ -139,6 +139,15 @@ def test_a_role_without_rights_is_told_the_grant_and_its_transaction_continues(p
     assert results(app) == ["allowed"]
 
 
+def test_the_grant_is_for_the_role_that_the_connection_has_set(postgres_world, app, echo):
+    with postgres_world.node.role() as user, psycopg.connect(postgres_world.url_for(user="postgres")) as connection:
+        role = user.partition(":")[0]
+        connection.execute(f'SET LOCAL ROLE "{role}"')
+
+        with pytest.raises(AccessRefused, match=f'GRANT USAGE ON SCHEMA "dibs" TO "{role}"'):
+            app.enqueue_in(connection, [echo.prepare("x")])
+
+
 def test_a_read_only_transaction_is_refused_and_continues(app, echo, begin):
     connection = begin("READ COMMITTED, READ ONLY")
 

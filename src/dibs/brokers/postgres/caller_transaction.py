@@ -1,7 +1,8 @@
 """Stores jobs in the application's own transaction, with one statement that takes no lock but those of its ids.
 
 Other transactions would have to wait for a new schema or queue, so these are committed beforehand on dibs'
-own connection. Each login is checked once, by queries that cannot fail, so the statement aborts no transaction.
+own connection. Each login is checked once, by queries that cannot fail, so the statement aborts no transaction
+unless the role or the schema has changed since then.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ _IDENTITY = "SELECT dibs_installation_1(), current_database()::text"
 #: A copy of a database has the same installation id.
 _IS_NAMED = "SELECT current_database()::text = $1"
 _LACKING = rights.LACKING.replace("?", "$1")
+#: After `SET ROLE`, it differs from the login. Every statement has a parameter.
+_ROLE = "SELECT current_user::text || $1"
 _ENQUEUE = f"{enqueueing.ENQUEUE.replace('?', '$1')} WHERE current_setting('transaction_read_only') = 'off'"
 
 
@@ -101,8 +104,9 @@ class CallerTransactions:
             )
         if lacking := json.loads(answer):
             more = f" and {len(lacking) - 1} more rights" if len(lacking) > 1 else ""
+            role = caller.fetch(_ROLE, "")
             raise AccessRefused(
                 f"The connection's role lacks {lacking[0]}{more}. Nothing was stored. An administrator can grant "
-                f"them: {'; '.join(rights.grant(database.schema, login['user']))}"
+                f"them: {'; '.join(rights.grant(database.schema, role))}"
             )
         self._logins.add(key)
