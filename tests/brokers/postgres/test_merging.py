@@ -194,6 +194,20 @@ def test_two_workers_do_not_both_merge_a_call(open_shop, caller, race, postgres_
     assert sorted(ids(claim.result())) == sorted(stored(postgres_world)) == sorted(ids([calls[0], calls[2]]))
 
 
+def test_a_cancel_follows_a_call_that_a_worker_is_merging(open_shop, caller, race):
+    shop, canceller = open_shop(), open_shop()
+    job = shop.unique.using(delay=HOUR).enqueue(1)
+    (call,) = shop.app.enqueue_in(caller, [shop.unique.using(delay=HOUR).prepare(1)])
+    caller.commit()
+
+    with race.stopped(
+        lambda: canceller.app.broker.cancel([call.id]), before="lock_jobs", of=PostgresJobTable
+    ) as asked:
+        assert shop.starts_nothing()
+
+    assert (asked.result(), job.info().status) == ({call.id: "cancelled"}, "cancelled")
+
+
 def test_a_nul_in_keys_and_headers_survives_a_merge(open_shop, caller):
     shop, text = open_shop(), "a\0 \\u0000 é"
     task = shop.both.using(headers={"text": text})

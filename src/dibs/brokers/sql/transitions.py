@@ -233,7 +233,13 @@ class Transaction:
 
     def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
         """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`."""
-        locked = self._jobs.lock_jobs(self._connection, set(jobs.values()))
+        locked = self._jobs.lock_jobs(self._connection, ids := set(jobs.values()))
+        # A worker may have merged a call since the caller resolved its id.
+        if gone := ids.difference(locked):
+            found = merges.resolve(self._connection, gone)
+            jobs = {given: found.get(job_id, job_id) for given, job_id in jobs.items()}
+            if new := set(found.values()) - ids:
+                locked = {*locked, *self._jobs.lock_jobs(self._connection, new)}
         answers, receipts = cancels.request(self._connection, jobs, locked, prefix=self._prefix, now=self._jobs.now())
         self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
         self._cancel_requested()
