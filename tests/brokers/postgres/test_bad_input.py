@@ -86,6 +86,12 @@ def test_an_invalid_option_of_libpq(postgres_world, user, refusal, option):
     assert option in said
 
 
+def test_a_server_without_tls_is_not_waited_for(postgres_world, user, refusal):
+    said = refusal(f"{postgres_world.url_for(user=user)}?sslmode=require", AccessRefused)
+
+    assert "does not support SSL" in said
+
+
 def test_an_encoding_that_cannot_store_every_text(postgres_world, refusal):
     name = f"{postgres_world.database}_latin"
     postgres_world.sql(f"CREATE DATABASE {name} OWNER app ENCODING LATIN1 TEMPLATE template0 STRATEGY file_copy")

@@ -86,6 +86,11 @@ def not_connected(text: str, location: str) -> BrokerError | BadURL:
         return AccessRefused(
             f"{location} refused the login ({cause}). Check the user and password in {url_setting()}."
         )
+    if any(part in text for part in ("does not support SSL", "certificate")):
+        return AccessRefused(
+            f"No secure connection to {location} is possible ({cause}). Check sslmode and the certificates in "
+            f"{url_setting()}."
+        )
     if any(part in text for part in ("is bad: invalid", "connection option", "bad value", "invalid port")):
         return BadURL(f"{location} has an invalid option: {cause}.")
     return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")
