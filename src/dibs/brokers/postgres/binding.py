@@ -27,7 +27,7 @@ Values = tuple[list[bytes | None], list[int], list[int]]
 
 _QUOTED = r"""--[^\n]*|'[^']*'|"[^"]*\""""
 _NAMES = re.compile(
-    rf"""(?<=nextval\()'(?P<sequence>dibs_\w+)'|'(?P<relation>dibs_\w+)'(?=::reg)|{_QUOTED}|(?P<body>\$\$)"""
+    rf"""'(?P<relation>dibs_\w+)'(?=::reg)|{_QUOTED}|(?P<body>\$\$)"""
     r"|(?<!INDEX )(?<!CONSTRAINT )(?<![\w.])(?P<name>dibs_\w+)"
 )
 _PARAMETER = r"\?\d*|(?<![:\w]):[a-z_]\w*"
@@ -94,7 +94,7 @@ def qualify(statement: str, schema: str) -> str:
     quoted, body = quote(schema), dollar_quote(schema)
 
     def replace(found: re.Match[str]) -> str:
-        if name := found["sequence"] or found["relation"]:
+        if name := found["relation"]:
             return literal(f"{quoted}.{name}")
         return f"{quoted}.{found['name']}" if found["name"] else body if found["body"] else found[0]
 
