@@ -44,7 +44,7 @@ _STATUS = msgspec.json.Decoder(WorkerInfo)
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
-_BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?)"
+_BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
 _SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
 # A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever.
@@ -184,7 +184,7 @@ class Membership:
 
     def _beat(self, now: float) -> None:
         with self._session.read():
-            found = self._connection.execute(_BEAT, (self.identity.id, self._status)).fetchone()
+            found = self._connection.execute(_BEAT, (*self.identity, self._status)).fetchone()
         if found is None:
             self._connection.close()
             raise errors.lost(self._database.location, "the server has restarted, or took this worker for dead")

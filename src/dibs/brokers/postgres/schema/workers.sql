@@ -60,13 +60,17 @@ BEGIN
 END $$;
 
 -- Renews a lease, and stores the status unless it is NULL. Returns no row if the worker must attach again.
-CREATE FUNCTION dibs_beat_1(me bigint, new_status bytea) RETURNS TABLE (has_peers boolean, has_cancels boolean)
+CREATE FUNCTION dibs_beat_1(me bigint, token text, new_status bytea)
+RETURNS TABLE (has_peers boolean, has_cancels boolean)
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
 SET jit = off AS $$
 DECLARE
     previous timestamptz;
 BEGIN
-    PERFORM set_config('synchronous_commit', 'off', true) FROM dibs_workers WHERE id = me FOR KEY SHARE;
+    PERFORM set_config('synchronous_commit', 'off', true) FROM dibs_workers WHERE id = me AND boot = token FOR KEY SHARE;
+    IF NOT FOUND THEN  -- in a schema that was created again, another worker may have this id
+        RETURN;
+    END IF;
     previous := (dibs_session_1(me)).beat;
     UPDATE dibs_sessions
     SET beat = clock_timestamp(), status = coalesce(new_status, status),
