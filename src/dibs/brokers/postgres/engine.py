@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 #: The most seconds that a health check waits for each step.
 _CHECK_TIMEOUT = 3.0
 # It writes a row and waits for the disk, and for a synchronous standby.
-_CHECK = "UPDATE dibs_meta SET version = version"
+_CHECK = """
+INSERT INTO dibs_meta SELECT coalesce(max(version), 1) FROM dibs_meta
+ON CONFLICT (version) DO UPDATE SET version = excluded.version
+"""
 # A lock of a transaction works through a pooler too.
 _LOCK_MOVES = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, 1)"
 # As the transaction's last statement, it also releases the snapshot of the one before, which would block vacuum.

@@ -54,7 +54,7 @@ IF present IS NULL THEN
     present := '{{}}';
 END IF;
 """
-_META = "SELECT version, dibs_installation_1() FROM dibs_meta"
+_META = "SELECT coalesce(max(version), 1), dibs_installation_1() FROM dibs_meta"
 
 
 @functools.cache
@@ -78,8 +78,9 @@ def missing(connection: PostgresConnection, schema: str) -> list[str]:
 
 
 def read_meta(connection: PostgresConnection) -> tuple[int, str]:
-    """Return the schema's version and its random id; 0 and "" if its row was deleted."""
-    return connection.execute(_META).fetchone() or (0, "")
+    """Return the schema's version and its random id."""
+    version, installation = connection.execute(_META).fetchone()
+    return version, installation
 
 
 def install(connection: PostgresConnection, schema: str, *, timeout: float) -> None:

@@ -1,5 +1,6 @@
--- One row. The version changes only if older releases can no longer use the schema.
-CREATE TABLE dibs_meta (version integer NOT NULL);
+-- One row. The version changes only if older releases can no longer use the schema. No row means version 1, because
+-- a dump without data leaves none. A table in a publication needs a primary key or another replica identity.
+CREATE TABLE dibs_meta (version integer PRIMARY KEY);
 INSERT INTO dibs_meta (version) VALUES (1);
 
 -- A random id that tells this schema from those of other databases, and from a copy under another database name.
