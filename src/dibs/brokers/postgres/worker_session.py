@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 
-from dibs.brokers.postgres import liveness, wakeups
+from dibs.brokers.postgres import liveness, restoring, wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.depths import Depths
 from dibs.brokers.postgres.liveness import Identity, Membership
@@ -46,6 +46,8 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             self.membership = Membership(database, self, queues, earlier)
             if earlier is None:
                 self.membership.recover_earlier_deaths()
+            for _ in restoring.correct(connection, queues):
+                self.membership.tend()
         except BaseException:
             connection.close()
             raise
