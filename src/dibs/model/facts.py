@@ -186,9 +186,8 @@ class PostgresFacts(msgspec.Struct, frozen=True, kw_only=True):
     missing: list[str] = []
     #: Whether the role may add them.
     may_install: bool
-    #: The rights that the role lacks, as in "INSERT on dibs_calls", and the SQL that grants all that it needs.
+    #: The rights that the role lacks, as in "INSERT on dibs_calls".
     denials: list[str] = []
-    grant: str
     is_pooled: bool
     is_read_only: bool
     #: The settings among `fsync` and `autovacuum` that are off.

@@ -11,6 +11,7 @@ import psycopg
 import pytest
 
 from dibs import AccessRefused, BadOption, Dibs, JobExists, UsageError
+from dibs.cli.main import main
 from tests.support.drivers import DRIVERS, connect
 from tests.support.postgres_node import PostgresNode
 from tests.support.proxy import Proxy
@@ -125,15 +126,15 @@ def test_another_database_is_refused_and_its_transaction_continues(postgres_serv
     assert app.drain() == []
 
 
-def test_a_role_without_rights_is_told_the_grant_and_its_transaction_continues(postgres_world, app, echo):
+def test_a_role_without_rights_is_told_the_grant_and_its_transaction_continues(postgres_world, app, echo, capsys):
     with postgres_world.node.role() as user, psycopg.connect(postgres_world.url_for(user=user)) as connection:
         with pytest.raises(AccessRefused, match="USAGE on the schema") as refusal:
             app.enqueue_in(connection, [echo.prepare("x")])
-        usage, rows = str(refusal.value).partition("grant them: ")[2].split("; ")
-        postgres_world.sql(usage)
+        postgres_world.sql(f"GRANT USAGE ON SCHEMA dibs TO {connection.info.user}")
         with pytest.raises(AccessRefused, match="DELETE on dibs_"):
             app.enqueue_in(connection, [echo.prepare("x")])
-        postgres_world.sql(rows)
+        main([*str(refusal.value).partition("from: dibs ")[2].split(), "--url", postgres_world.url])
+        postgres_world.sql(capsys.readouterr().out)
         app.enqueue_in(connection, [echo.using(tags={"a": "b"}).prepare("allowed")])
 
     assert results(app) == ["allowed"]
@@ -144,7 +145,7 @@ def test_the_grant_is_for_the_role_that_the_connection_has_set(postgres_world, a
         role = user.partition(":")[0]
         connection.execute(f'SET LOCAL ROLE "{role}"')
 
-        with pytest.raises(AccessRefused, match=f'GRANT USAGE ON SCHEMA "dibs" TO "{role}"'):
+        with pytest.raises(AccessRefused, match=f"dibs schema --role {role}$"):
             app.enqueue_in(connection, [echo.prepare("x")])
 
 

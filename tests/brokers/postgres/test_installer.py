@@ -56,6 +56,18 @@ def test_a_role_that_may_create_nothing_works_after_the_administrators_script(po
         assert postgres_world.sql(schemas) == [(ODD_NAME,)]
 
 
+def test_the_script_grants_all_of_dibs_and_nothing_else_in_a_shared_schema(postgres_world, capsys):
+    postgres_world.sql("CREATE TABLE salaries (); ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC")
+    with postgres_world.node.role() as user:
+        url = f"{postgres_world.url_for(user=user)}?schema=public"
+
+        main(["schema", "--url", url])
+        postgres_world.sql(capsys.readouterr().out)
+
+        assert run_one_job(postgres_world.open(url))
+        assert postgres_world.sql("SELECT relacl FROM pg_class WHERE relname = 'salaries'") == [(None,)]
+
+
 def test_the_command_says_that_other_brokers_need_no_sql(tmp_path, capsys):
     assert main(["schema", "--url", f"sqlite:///{tmp_path}/a.db"]) == 2
     assert "--url postgresql://" in capsys.readouterr().err

@@ -1,7 +1,10 @@
 """What the doctor finds in a PostgreSQL server."""
 
+import shlex
+
 import pytest
 
+from dibs.cli.main import main
 from dibs.tools.doctor import postgres
 from tests.tools.doctor.looking import found, look
 
@@ -35,24 +38,29 @@ def test_a_missing_schema_is_a_problem_and_is_not_created(postgres_world):
     assert postgres_world.sql("SELECT to_regnamespace('dibs')") == [(None,)]
 
 
-def test_missing_rights_are_named_with_the_sql_that_grants_them(world):
+def test_missing_rights_are_named_with_the_command_that_grants_them(world, capsys):
+    world.sql("REVOKE EXECUTE ON FUNCTION dibs.dibs_installation_1 FROM PUBLIC")
     with world.node.role() as user:
         url = world.url_for(user=user)
         finding = findings(url)["missing-rights"]
-        world.sql(finding.mend.partition(": ")[2])
+        main([*shlex.split(finding.mend, comments=True)[1:], "--url", world.url])
+        world.sql(capsys.readouterr().out)
         mended = findings(url)
+        world.sql(f"REVOKE EXECUTE ON FUNCTION dibs.dibs_installation_1 FROM {user.partition(':')[0]}")
         world.sql(f"REVOKE DELETE ON dibs.dibs_calls FROM {user.partition(':')[0]}")
 
         assert finding.what.endswith("lacks USAGE on the schema.")
         assert mended == {}
-        assert findings(url)["missing-rights"].what.endswith("lacks DELETE on dibs_calls.")
+        assert findings(url)["missing-rights"].what.endswith(
+            "lacks DELETE on dibs_calls, EXECUTE on dibs_installation_1."
+        )
 
 
 @pytest.mark.parametrize(
     ("change", "name", "severity"),
     [
         ("UPDATE dibs.dibs_meta SET version = 2", "newer-schema", "problem"),
-        ("DELETE FROM dibs.dibs_meta", "older-schema", "problem"),
+        ("UPDATE dibs.dibs_meta SET version = 0", "older-schema", "problem"),
         ("DROP FUNCTION dibs.dibs_enqueue_1", "older-schema", "warning"),
     ],
 )

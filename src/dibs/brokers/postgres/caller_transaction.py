@@ -19,6 +19,7 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import transaction
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
+from dibs.text.commands import command
 
 _IDENTITY = "SELECT dibs_installation_1(), current_database()::text"
 #: A copy of a database has the same installation id.
@@ -107,6 +108,6 @@ class CallerTransactions:
             role = caller.fetch(_ROLE, "")
             raise AccessRefused(
                 f"The connection's role lacks {lacking[0]}{more}. Nothing was stored. An administrator can grant "
-                f"them: {'; '.join(rights.grant(database.schema, role))}"
+                f"them with the SQL from: {command('schema', role=role)}"
             )
         self._logins.add(key)

@@ -75,7 +75,6 @@ def _collect(connection: PostgresConnection, database: Database) -> PostgresFact
         missing=missing,
         may_install=may_install,
         denials=denials,
-        grant="; ".join(rights.grant(schema, role)),
         is_pooled=connection.is_pooled,
         is_read_only=is_read_only,
         settings_off=settings_off,

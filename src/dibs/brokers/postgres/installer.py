@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import re
 import time
-from collections.abc import Sequence
 from importlib import resources
 
 from dibs.brokers import postgres_options
@@ -103,16 +102,16 @@ def script_for_administrator(address: Address, role: str | None) -> str:
     schema = postgres_options.schema_of(address)
     role = role or postgres_options.for_libpq(address).get("user")
     heading = f"-- dibs {VERSION}. This creates only what is missing, so run it again after each upgrade.\n"
-    return heading + _script(schema, rights.grant(schema, role) if role else ()) + ";"
+    return heading + _script(schema, rights.grant(schema, role) if role else "") + ";"
 
 
-def _script(schema: str, grants: Sequence[str] = ()) -> str:
+def _script(schema: str, grants: str = "") -> str:
     """Return one statement, so that a frozen client holds no lock."""
     parts = [_BEGINNING.format(present=_present(schema), schema=quote(schema))]
     for name, statements in objects().items():
         own = "".join(f"{qualify(statement, schema)};\n" for statement in statements)
         parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
-    body = "\n".join([*parts, *(f"{grant};" for grant in grants), "END\n"])
+    body = "\n".join([*parts, grants, "END\n"])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 

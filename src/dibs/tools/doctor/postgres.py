@@ -40,7 +40,7 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
             severity="problem",
             what=f"Role {server.role!r} lacks {list_names(server.denials)}.",
             why="Producers and workers need to read and write all of dibs' tables.",
-            mend=f"run as the schema's owner: {server.grant}",
+            mend=_by_administrator(scene, server),
         )
     if oldest := next(filter(_is_old, server.holders), None):
         yield _old_snapshot(oldest)
@@ -84,7 +84,7 @@ def _server(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
 
 def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
     name = f"schema {server.schema_name!r}"
-    by_administrator = scene.command("schema", role=server.role) + "  # prints the SQL for an administrator"
+    by_administrator = _by_administrator(scene, server)
     if not server.has_tables:
         by_worker = f"{scene.worker_command()}  # creates them; or set {url_setting()} to the right database"
         yield Finding(
@@ -120,6 +120,10 @@ def _schema(scene: DoctorSnapshot, server: PostgresFacts) -> Iterator[Finding]:
             else "Producers and workers of this version cannot start without them.",
             mend=f"{scene.worker_command()}  # adds them" if server.may_install else by_administrator,
         )
+
+
+def _by_administrator(scene: DoctorSnapshot, server: PostgresFacts) -> str:
+    return scene.command("schema", role=server.role) + "  # prints the SQL for an administrator"
 
 
 def _is_old(holder: SnapshotHolder) -> bool:
