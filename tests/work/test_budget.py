@@ -1,7 +1,7 @@
 """The budget of a job that uses no optional feature: statements, system calls and round trips.
 
 Real programs handle one job at a time. Each kind of call is counted between two jobs, and the median is taken, so
-that timers and a busy machine do not count. All features together may add 5 % to these figures of version 0.1.0.
+that timers and a busy machine do not count. All features together may add 5 % to a broker's first figures.
 """
 
 import re
@@ -18,6 +18,8 @@ BUDGET = {
         "producer": {"statements": 1, "system calls": 20, "round trips": 0},
         "worker": {"statements": 14, "system calls": 50, "round trips": 0},
     },
+    # A worker's calls depend on the timing of its two threads. tests/brokers/postgres counts its round trips.
+    "postgres": {"producer": {"statements": 0, "system calls": 7, "round trips": 1}},
     "rabbitmq": {
         "producer": {"statements": 0, "system calls": 9, "round trips": 1},
         "worker": {"statements": 0, "system calls": 39, "round trips": 2},
@@ -25,8 +27,8 @@ BUDGET = {
 }
 JOBS = 200
 _JOB, _STATEMENT = "getresuid", "getresgid"
-#: A call in strace's output. The second group matches an AMQP method on its way to the server.
-_CALL = re.compile(r'^\d+ +(\w+)\(((?<=sendto\()\d+, "\\1\\0)?', re.MULTILINE)
+#: A call in strace's output. The second group matches a request to RabbitMQ or PostgreSQL.
+_CALL = re.compile(r'^\d+ +(\w+)\(((?<=sendto\()\d+, "(?:\\1|[PB])\\0)?', re.MULTILINE)
 
 
 def cost(arguments, variables, trace):
@@ -48,11 +50,9 @@ def cost(arguments, variables, trace):
 
 def test_a_plain_job_stays_within_its_budget(shared_world, tmp_path):
     variables = environment(shared_world, new_id())
+    arguments = {"producer": ["producer", str(JOBS)], "worker": ["single"]}
 
-    spent = {
-        "producer": cost(["producer", str(JOBS)], variables, tmp_path / "producer.txt"),
-        "worker": cost(["single"], variables, tmp_path / "worker.txt"),
-    }
+    spent = {role: cost(arguments[role], variables, tmp_path / f"{role}.txt") for role in BUDGET[shared_world.name]}
 
     for role, budget in BUDGET[shared_world.name].items():
         for kind, allowed in budget.items():

@@ -12,7 +12,13 @@ from tests.work.programs import PRODUCER, WORKER, environment
 
 #: What no worker needs, and what only those of another broker do.
 _NEEDLESS = {"email", "http", "importlib.metadata", "multiprocessing", "tempfile", "zipfile"}
-_OTHERS = {"sqlite": {"asyncio", "pika", "ssl"}, "rabbitmq": {"sqlite3", "dibs.brokers.sqlite"}}
+_OTHERS = {
+    "sqlite": {"asyncio", "pika", "psycopg", "ssl"},
+    "postgres": {"pika", "sqlite3", "dibs.brokers.sqlite"},
+    "rabbitmq": {"sqlite3", "dibs.brokers.sqlite"},
+}
+#: What a driver loads by itself.
+_OF_THE_DRIVER = {"postgres": {"email", "importlib.metadata", "tempfile", "zipfile"}}
 
 
 def test_who_registers_no_function_loads_nothing_that_looks_into_them() -> None:
@@ -41,4 +47,5 @@ def test_a_worker_loads_nothing_that_its_broker_does_not_need(shared_world: Worl
 
     loaded = {line.rpartition("|")[2].strip() for line in ran.stderr.splitlines() if line.startswith("import time:")}
     assert "dibs.worker.supervisor.supervisor" in loaded
-    assert (_NEEDLESS | _OTHERS[shared_world.name]) & loaded == set()
+    needless = _NEEDLESS - _OF_THE_DRIVER.get(shared_world.name, set())
+    assert (needless | _OTHERS[shared_world.name]) & loaded == set()
