@@ -92,14 +92,15 @@ def test_a_server_without_tls_is_not_waited_for(postgres_world, user, refusal):
     assert "does not support SSL" in said
 
 
-def test_an_encoding_that_cannot_store_every_text(postgres_world, refusal):
-    name = f"{postgres_world.database}_latin"
-    postgres_world.sql(f"CREATE DATABASE {name} OWNER app ENCODING LATIN1 TEMPLATE template0 STRATEGY file_copy")
+@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
+def test_an_encoding_that_cannot_store_every_text(postgres_world, refusal, encoding):
+    name = f"{postgres_world.database}_other"
+    postgres_world.sql(f"CREATE DATABASE {name} OWNER app ENCODING {encoding} TEMPLATE template0 STRATEGY file_copy")
 
     said = refusal(postgres_world.node.url(name), StoreUnusable)
     postgres_world.sql(f"DROP DATABASE {name} WITH (FORCE)")
 
-    assert "LATIN1" in said
+    assert encoding in said
 
 
 def test_a_body_over_the_limit(postgres_world):

@@ -139,7 +139,7 @@ class Database:
         self.read_clock(connection)
         backend, encoding, commit, is_writable = greeting.fetchone()
         self._was_writable |= is_writable
-        if is_checked and encoding not in {"UTF8", "SQL_ASCII"}:
+        if is_checked and encoding != "UTF8":
             raise StoreUnusable(
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
                 "was created with: createdb --encoding UTF8 --template template0"
