@@ -193,6 +193,31 @@ def test_a_lost_answer_is_uncertain_if_the_server_cannot_be_asked_again(postgres
     assert error.ids == ("second",)
 
 
+def test_a_send_that_loses_a_deadlock_tries_again(postgres_world):
+    broker = postgres_world.open(handover_timeout=TIMEOUT)
+    broker.send([job("mail", id="first")])
+    insert = "INSERT INTO dibs.dibs_calls (id, body) VALUES (%s, '')"
+    waiting = "SELECT 1 FROM pg_locks WHERE NOT granted"
+
+    with (
+        ThreadPoolExecutor(2) as pool,
+        postgres_world.connect(autocommit=False) as rival,
+        postgres_world.connect(autocommit=False) as brake,
+    ):
+        rival.execute("SET deadlock_timeout = '1h'")
+        rival.execute(insert, ["c"])
+        brake.execute(insert, ["b"])
+        sending = pool.submit(broker.send, [job("mail", id=each) for each in "abc"])
+        until(lambda: postgres_world.sql(waiting))
+        inserting = pool.submit(rival.execute, insert, ["a"])
+        until(lambda: len(postgres_world.sql(waiting)) == 2)
+        brake.rollback()
+        inserting.result(TIMEOUT)
+        rival.rollback()
+
+    assert (sending.exception(), stored(postgres_world)) == (None, ["first", "a", "b", "c"])
+
+
 def test_a_locked_table_is_certain_to_have_stored_nothing(postgres_world, broker, monkeypatch):
     monkeypatch.setattr(database, "_GRACE", TIMEOUT)
     impatient = postgres_world.open(f"{postgres_world.url}?connect_timeout=60", handover_timeout=0.05)

@@ -20,7 +20,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.errors import BrokerError, HandoverUncertain, JobExists
+from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
 
 #: A job is sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
@@ -110,7 +110,8 @@ class Producer:
                 if isinstance(error, errors.ConnectionLost) and error.is_uncertain:
                     unanswered.append(call)
                 left = deadline - time.monotonic() - pause
-                if left <= 0 or not self._database.is_outage(error):
+                # The server is busy before the deadline if this transaction has lost a deadlock.
+                if left <= 0 or not (isinstance(error, BrokerBusy) or self._database.is_outage(error)):
                     if not unanswered:
                         raise
                     self._resolve(error, unanswered)
