@@ -157,8 +157,9 @@ def test_an_idle_worker_sleeps(stage: Stage) -> None:
         return context_switches(worker) - before
 
     # A poll at 10 Hz would be 30 a process. SQLite looks at its data version once a second; RabbitMQ's heartbeat
-    # and its thread's timers wake some too.
-    until(lambda: switches_in_three_seconds() < 25)  # at first it still records the job
+    # and its thread's timers wake some too. PostgreSQL is polled at 5 Hz for a minute, and each answer wakes too.
+    most = 100 if stage.world.name == "postgres" else 25
+    until(lambda: switches_in_three_seconds() < most)  # at first it still records the job
 
 
 def context_switches(worker: Worker) -> int:
