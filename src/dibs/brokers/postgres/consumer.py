@@ -103,6 +103,7 @@ class PostgresConsumer:
         number = mailbox.post(outcomes=outcomes)
         if not mailbox.is_in_background:
             self._wait(number)
+            mailbox.check_running()
             if refused := mailbox.take_refused():
                 raise ReceiptLost(refused)
         elif mailbox.outage is None and any(delivery.returns for delivery, _ in outcomes):

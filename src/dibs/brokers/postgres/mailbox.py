@@ -120,6 +120,12 @@ class Mailbox:
                 self._wake_thread()
             return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
 
+    def check_running(self) -> None:
+        """Raise the error that has stopped the thread, if there is one."""
+        with self._changed:
+            if self._has_stopped and self._error is not None:
+                raise self._error
+
     def take(self, limit: int) -> list[Delivery]:
         """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
         with self._changed:
