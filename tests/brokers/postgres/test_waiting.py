@@ -1,11 +1,13 @@
 """Waiting for results on PostgreSQL: notifications, polling, and a server that goes away."""
 
+import gc
 import os
 import threading
 from contextlib import closing
 
 import pytest
 
+from dibs.brokers import connect
 from dibs.brokers.postgres import results
 from dibs.errors import BrokerUnavailable, StoreGone
 from dibs.outcome import Done
@@ -36,6 +38,19 @@ def checks(monkeypatch):
 @pytest.fixture
 def waiter(postgres_world):
     return postgres_world.open(f"{postgres_world.url}?application_name=waiter")
+
+
+def test_a_broker_that_is_collected_closes_its_listening_connection(postgres_world, checks, monkeypatch):
+    monkeypatch.setattr(results, "_IDLE", 3600.0)
+    broker = connect(f"{postgres_world.url}?application_name=waiter")
+    (future,) = watch(broker, b"1")
+    until(lambda: checks)
+    assert future.cancel()
+
+    del broker
+    gc.collect()
+
+    until(lambda: not postgres_world.sql(_LISTENERS))
 
 
 def test_many_callers_share_one_connection(postgres_world, waiter, checks):

@@ -26,6 +26,7 @@ from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
+from dibs.process.closing import close_with
 from dibs.system.polling import Waker, poll_for
 
 #: Seconds between two checks. The interval starts at the first value after any news, and doubles up to the second.
@@ -57,7 +58,9 @@ class Results:
         with self._session() as session, session.read():
             ended = _outcomes(session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None)
         if job_id not in ended:
-            return self._listeners.setdefault((os.getpid(), prefix), _Listener(self._database, prefix)).add(job_id)
+            listener = self._listeners.setdefault((os.getpid(), prefix), _Listener(self._database, prefix))
+            close_with(self, listener)
+            return listener.add(job_id)
         future: Future[Ending | None] = Future()
         future.set_result(ended[job_id])
         return future
