@@ -6,9 +6,10 @@ import threading
 import pytest
 
 from dibs import Done, RetryIn
+from dibs.brokers.postgres import database
 from dibs.brokers.postgres.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
-from tests.support.waiting import TIMEOUT, receive
+from tests.support.waiting import TIMEOUT, receive, until
 
 
 def stored(world):
@@ -131,6 +132,23 @@ def test_a_batch_of_more_keys_than_the_server_has_locks_is_merged(open_shop, rac
 
     assert locks < 300
     assert len(set(ids(batch.result()))) == 600
+
+
+def test_the_server_gives_a_large_batch_more_time_than_a_frozen_client(open_shop, race, postgres_world, monkeypatch):
+    shop = open_shop()
+    first = shop.unique.enqueue(-1)
+    shop.app.broker._engine._shared.close()  # the next connection has the new setting
+    monkeypatch.setattr(database, "_FROZEN", 0.05)
+    monkeypatch.setattr("dibs.brokers.postgres.producer._PER_THOUSAND", HOUR)
+    calls = [shop.unique.prepare(key) for key in range(1000)]
+    query = """
+        SELECT 1 FROM pg_stat_activity WHERE datname = current_database()
+        AND state = 'idle in transaction' AND state_change < now() - interval '0.2 s'"""
+
+    with race.stopped(lambda: shop.app.enqueue_many(calls), before="park") as batch:
+        until(lambda: postgres_world.sql(query))
+
+    assert ids([first, *batch.result()]) == stored(postgres_world)
 
 
 @pytest.fixture

@@ -27,6 +27,12 @@ BODY_BYTES = 128 * 1024 * 1024
 
 #: Seconds before each attempt after the second.
 _PAUSE = 0.1
+#: Seconds for each 1,000 jobs of a send that the client and the server wait longer for each other.
+_PER_THOUSAND = 1
+_WAIT_LONGER = """
+SELECT set_config(name, CAST(CAST(setting AS bigint) + ? AS text), true) FROM pg_settings
+WHERE name = 'idle_in_transaction_session_timeout'
+"""
 # Served by the index of the ids.
 _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
@@ -172,6 +178,9 @@ class Producer:
             call.skew = self._database.clock.skew
             try:
                 with transaction(session, is_enqueue=True) as changing:
+                    if longer := len(jobs.messages) // 1000 * _PER_THOUSAND:
+                        session.connection.timeout += longer
+                        session.connection.execute(_WAIT_LONGER, (longer * 1000,))
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
             except session.jobs.faults as fault:
