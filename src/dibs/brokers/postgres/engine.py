@@ -145,10 +145,10 @@ class PostgresEngine(Engine):
     def _callers(self) -> CallerTransactions:
         from dibs.brokers.postgres.caller_transaction import CallerTransactions  # noqa: PLC0415
 
-        return CallerTransactions(self._database, self.session)
+        return CallerTransactions(self._database, self._shared.lend)
 
     @cached_property
     def _results(self) -> Results:
         from dibs.brokers.postgres.results import Results  # noqa: PLC0415
 
-        return Results(self._database, self.session)
+        return Results(self._database, self._shared.lend)
