@@ -265,7 +265,8 @@ def test_the_name_of_a_file_says_what_is_inside() -> None:
 
 def test_the_architecture_page_names_every_package_and_only_existing_files() -> None:
     named = set(re.findall(r"`([\w/]+(?:/|\.py))`", (SOURCE.parent / "docs/architecture.md").read_text()))
-    roots = [SOURCE / "dibs", *(SOURCE / "dibs/brokers" / name for name in ("", "rabbitmq", "sql", "sqlite"))]
+    brokers = ("", "postgres", "rabbitmq", "sql", "sqlite")
+    roots = [SOURCE / "dibs", *(SOURCE / "dibs/brokers" / name for name in brokers)]
     packages = {f"{path.parent.name}/" for root in roots for path in root.glob("*/__init__.py")}
 
     assert {package for package in packages if not {package, f"brokers/{package}"} & named} == set()
