@@ -19,8 +19,8 @@ from tests.support.worlds import World
 from tests.tools.doctor.looking import found, look
 
 QUEUES = [Queue(name="a")]
-#: What is said of every server before 3.12.
-OLD = {"consumer-timeout"}
+#: What is said of the tests' own servers: of RabbitMQ before 3.12, and of PostgreSQL without fsync.
+OLD = {"consumer-timeout", "unsafe-setting"}
 
 
 def namespace_of(world: World) -> str:
