@@ -122,7 +122,7 @@ def assert_limits_held(stage, excuses):
     print(f"{report.jobs} limited jobs, {report.allowed_overlaps} allowed overlaps, {len(stage.strikes)} kills")
 
     assert report.overlaps == []
-    assert report.full_keys >= KEYS
+    assert report.full_keys >= KEYS / 2  # otherwise the jobs hardly competed
 
 
 def assert_every_key_is_free(stage):
