@@ -17,6 +17,9 @@ from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 from tests.support.worlds import World
 
+#: For slow tests of executors, in which PostgreSQL would run the same code as SQLite.
+on_one_database = pytest.mark.parametrize("shared_world", ["sqlite", "rabbitmq"], indirect=True)
+
 
 class Stage:
     """The producer's side and the workers of one test."""

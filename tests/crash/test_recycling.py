@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
+
+pytestmark = on_one_database
 
 
 def test_an_executor_that_has_grown_is_replaced_between_jobs(stage: Stage) -> None:

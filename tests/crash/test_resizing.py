@@ -5,8 +5,10 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
+
+pytestmark = on_one_database
 
 
 def test_a_signal_adds_an_executor_and_its_slots(stage: Stage, tmp_path: Path) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
+
+pytestmark = on_one_database
 
 
 def reasons(stage: Stage, queue: str = "default") -> list[tuple[str, str]]:
