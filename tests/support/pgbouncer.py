@@ -50,6 +50,11 @@ class PgBouncer(PrivateServer):
         """Kill it, which cuts all connections."""
         self._end(signal.SIGKILL)
 
+    def close(self):
+        """Kill it first. It has no handler for SIGQUIT, which a test run in the background ignores."""
+        self.kill()
+        super().close()
+
     def _listens(self):
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0

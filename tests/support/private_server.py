@@ -15,11 +15,11 @@ from tests.support.waiting import TIMEOUT, until
 
 #: Both programs refuse to run as root.
 _USER = {"user": "nobody", "group": "nogroup", "extra_groups": []} if os.geteuid() == 0 else {}
-#: Cleans up when its input closes. SIGQUIT ends both programs at once; a frozen one must be continued first.
+#: Cleans up when its input closes. SIGQUIT ends PostgreSQL with its children; a frozen one must be continued first.
 _JANITOR = """
 read -r _
 if read -r pid <"$0/pid"; then
-    kill -QUIT "$pid"; kill -CONT "$pid" $(cat /proc/"$pid"/task/*/children); sleep 1
+    kill -QUIT "$pid"; kill -CONT "$pid" $(cat /proc/"$pid"/task/*/children); sleep 1; kill -KILL "$pid"
 fi
 rm -rf "$0"
 """
