@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support.pgbouncer import PgBouncer
 from tests.support.postgres_node import PostgresNode
@@ -25,6 +26,8 @@ pytest_plugins = ["tests.support.crashes", "tests.support.selection"]
 # Every run tries the same examples, and a busy machine is not a failure.
 settings.register_profile("dibs", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("dibs")
+# Hypothesis also draws constants from the modules that are loaded, which depend on the tests that ran before.
+providers._get_local_constants = lambda: providers._local_constants
 
 
 def pytest_configure() -> None:
