@@ -75,10 +75,11 @@ class PostgresConsumer:
         return self._mailbox.for_owner.fileno()
 
     def timeout(self) -> float | None:
-        """Return the seconds until outcomes must be passed on, or until the lease runs out, which changes `lost`."""
-        lease = self._mailbox.lease_end - time.monotonic()
-        timeout = min(self._mailbox.timeout(), lease if lease > 0 else math.inf)
-        return timeout if timeout < math.inf else None
+        """Return 0 after a settle, or the seconds until the lease runs out, which changes `lost`."""
+        if self._mailbox.has_outcomes:
+            return 0.0
+        left = self._mailbox.lease_end - time.monotonic()
+        return left if 0 < left < math.inf else None
 
     def receive(self, limit: int) -> list[Delivery]:
         """See `Consumer.receive`."""

@@ -35,6 +35,8 @@ _BACKOFF = Backoff(first=0.05, limit=2.0)
 _WARN_EVERY = 60.0
 #: Seconds between two readings of the server's clock.
 _CLOCK_EVERY = 10.0
+#: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
+_MANY_OUTCOMES = 32
 #: The SQLSTATE with which a claim refuses a worker that has no row.
 _TAKEN_FOR_DEAD = "P0002"
 
@@ -151,7 +153,7 @@ class ConsumerThread:
         self._wait(polls=bool(mailbox.room) or not may_have_work)
 
     def _exchange(self) -> None:
-        """Record the outcomes. If they are plain, claim in the same round trip."""
+        """Record the outcomes. If they are few and plain, claim in the same round trip."""
         mailbox, consumer = self._mailbox, self._consumer
         consumer.settles_at_once = mailbox.is_in_background
         if not is_plain(self._requests.outcomes):
@@ -163,12 +165,14 @@ class ConsumerThread:
             self._record()
             return
         consumer.send_claims(room)
-        self._record()
+        if len(self._requests.outcomes) < _MANY_OUTCOMES:
+            self._record()
         if claimed := consumer.collect_claims():
             mailbox.put(claimed)
             self._polling.hurry()
             self._polling.plan(math.inf)
             consumer.look_around()
+        self._record()
 
     def _record(self) -> None:
         """Store the notes and the outcomes. After an error, those that are not stored stay in the requests."""

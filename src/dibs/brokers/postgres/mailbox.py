@@ -18,13 +18,9 @@ from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery
-from dibs.outcome import Done, Outcome, Released
+from dibs.outcome import Outcome, Released
 from dibs.schedules.members import Member
 from dibs.system.polling import Waker
-
-#: A round trip costs as much as 50 short jobs. Their outcomes are gathered for at most this many seconds, while the
-#: owner has at least `_PLENTY` other jobs to go on with.
-_GATHER, _PLENTY = 0.01, 16
 
 
 class Requests(msgspec.Struct):
@@ -66,10 +62,6 @@ class Mailbox:
         self._users = 2
         self._requests = Requests()
         self._answered = 0
-        #: The monotonic time until which the thread need not be woken for the posted outcomes.
-        self._gathers_until = 0.0
-        #: The last `take` has kept its room from the thread.
-        self._is_gathering = False
         self._room = 0
         #: The owner's last `take` left room, or there was none.
         self._is_hungry = True
@@ -90,10 +82,7 @@ class Mailbox:
         with self._changed:
             requests = self._requests
             requests.notes += notes
-            if outcomes:
-                deadline = self._gathers_until if requests.outcomes else time.monotonic() + _GATHER
-                self._gathers_until = deadline if _is_short(outcomes[0][1]) and _is_short(outcomes[-1][1]) else 0.0
-                requests.outcomes += outcomes
+            requests.outcomes += outcomes
             requests.polls_scheduler |= polls_scheduler
             requests.number += 1
             for delivery, _ in outcomes:
@@ -102,10 +91,10 @@ class Mailbox:
                 self._wake_thread()
             return requests.number
 
-    def timeout(self) -> float:
-        """Return the seconds until `take` must pass outcomes or room on to the thread. They may be infinite."""
-        is_pending = self._is_gathering or (self._requests.outcomes and not self._is_thread_woken)
-        return self._gathering_left() if is_pending else math.inf
+    @property
+    def has_outcomes(self) -> bool:
+        """Whether outcomes wait for the next `take` to wake the thread."""
+        return bool(self._requests.outcomes) and not self._is_thread_woken
 
     def ask(self, limit: int) -> int:
         """Ask for one claim, and return a number for `wait`. The next `take` withdraws the request."""
@@ -140,18 +129,10 @@ class Mailbox:
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
                 self._taken |= {each.receipt: each for each in taken}
-                if surplus:
-                    self._requests.outcomes += [(each, Released()) for each in surplus]
-                    self._gathers_until = 0.0
+                self._requests.outcomes += [(each, Released()) for each in surplus]
             self._is_hungry = len(taken) < limit
-            room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
-            self._is_gathering = bool(
-                self._requests.outcomes and not self._is_thread_woken and self._gathering_left()
-            )
-            if self._is_gathering:
-                self._room = min(self._room, room)
-                return taken
-            had_room, self._room = self._room > 0, room
+            had_room = self._room > 0
+            self._room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
             if self._requests.outcomes or (self._room and not had_room):
                 self._wake_thread()
             return taken
@@ -259,10 +240,6 @@ class Mailbox:
                 self.for_owner.close()
                 self.for_thread.close()
 
-    def _gathering_left(self) -> float:
-        has_plenty = len(self._taken) >= max(_PLENTY, len(self._requests.outcomes))
-        return max(0.0, self._gathers_until - time.monotonic()) if has_plenty else 0.0
-
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
         if not receipts:
             return ()
@@ -278,7 +255,3 @@ class Mailbox:
         if not self._is_thread_woken:
             self._is_thread_woken = True
             self.for_thread.wake()
-
-
-def _is_short(outcome: Outcome) -> bool:
-    return isinstance(outcome, Done) and outcome.run is not None and outcome.run.ended - outcome.run.started <= 1
