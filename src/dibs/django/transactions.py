@@ -109,8 +109,7 @@ class AtomicBlock:
         if not self._is_shared() or not all(write.changes for write in self._waiting()):
             return None
         self._add(_Callback(self, lambda: None), ids)
-        # On PostgreSQL, errors of the driver reach the caller, who expects Django's classes.
-        connection: object = self.connection if self.connection.vendor == "postgresql" else self.connection.connection
+        connection: object = self.connection
         return connection
 
     def has_job(self, job_id: str) -> bool:

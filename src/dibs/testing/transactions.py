@@ -11,10 +11,10 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from dibs.brokers.postgres.caller_kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
-from dibs.process.lending import Lent
 
 if TYPE_CHECKING:
     from dibs.brokers.postgres.commit_listener import CommitListener
@@ -33,7 +33,7 @@ class WatchedConnections:
 
     def on_commit(self, given: object, action: Action) -> None:
         """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
-        if _is_postgres(given):
+        if is_postgres(given):
             self._listen().add(given, action)
             return
         connection = caller_transaction.unwrap(given)
@@ -68,16 +68,6 @@ class WatchedConnections:
         with self._lock:
             self._listener = self._listener or CommitListener(self._committed.append)
             return self._listener
-
-
-def _is_postgres(given: Any) -> bool:
-    if isinstance(given, Lent) or hasattr(given, "stream"):  # SQLite has no asynchronous form
-        return True
-    if hasattr(given, "get_bind"):
-        given = given.connection()
-    if hasattr(given, "dialect"):
-        return bool(given.dialect.name == "postgresql")
-    return hasattr(getattr(given, "info", None), "transaction_status") or getattr(given, "vendor", "") == "postgresql"
 
 
 class _Tracer:

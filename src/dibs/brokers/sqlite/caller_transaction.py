@@ -27,12 +27,12 @@ from dibs.process.lending import Lent
 
 
 def unwrap(given: Any) -> sqlite3.Connection:
-    """Return the `sqlite3` connection behind a SQLAlchemy session or connection, or `given` if it is one itself."""
+    """Return the `sqlite3` connection behind that of SQLAlchemy or Django, or `given` if it is one itself."""
     if isinstance(given, Lent):
         raise BadOption(
             "aenqueue_in needs a PostgreSQL broker. On SQLite, call enqueue_in with a sqlite3 connection."
         )
-    found = given
+    found = given.connection if getattr(given, "vendor", None) == "sqlite" else given
     if not hasattr(found, "stream"):  # only the asyncio classes have it
         if hasattr(found, "get_bind"):
             found = found.connection()
