@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import psycopg
 
@@ -32,7 +33,7 @@ def work(number: int, key: int) -> tuple[int, float]:  # noqa: ARG001
     return number, time.monotonic()
 
 
-Work = Task[[int, int], tuple[int, float]]
+Work = Task[..., Any, Any]
 plain = app.task(name="plain")(work)
 limited = app.task(name="limited", limit=Limit("pair", running=2).by("key"))(work)
 brief = app.task(name="brief", keep=120)(work)
