@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import Capabilities
 from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier
 from dibs.brokers.memory.session import MemorySession, MemoryWorkerSession
@@ -28,6 +29,10 @@ from dibs.errors import BadOption, DibsError, StoreUnusable
 from dibs.ledger.job_info import Ending
 from dibs.model.message import now_ms
 
+_CAPABILITIES = replace(
+    CAPABILITIES, server="memory", is_durable=False, is_shared=False, body_bytes=512 * 1024 * 1024
+)
+
 
 class MemoryEngine(Engine):
     """See `Engine`. The jobs live as long as this object.
@@ -37,15 +42,17 @@ class MemoryEngine(Engine):
         on_commit: receives the changes of each transaction, under the database's lock.
     """
 
-    capabilities = replace(
-        CAPABILITIES, server="memory", is_durable=False, is_shared=False, body_bytes=512 * 1024 * 1024
-    )
     location = "memory://"
 
     def __init__(self, database: Database | None = None, on_commit: Callable[[Changes], None] | None = None) -> None:
         self.database = database or Database()
         self.notifier = MemoryNotifier(self.database, on_commit)
         self._session = MemorySession(self.database, self.notifier)
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """See `Engine.capabilities`."""
+        return _CAPABILITIES
 
     @contextmanager
     def session(self, *, checks_deadlock: bool = False) -> Iterator[MemorySession]:  # noqa: ARG002

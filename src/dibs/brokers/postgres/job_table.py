@@ -187,7 +187,7 @@ class PostgresJobTable(JobTable):
         self.gate = PostgresGateTable(clock)
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
-        self._pruned = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
+        self._pruned: dict[int, int] = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
         self._expiry = time.monotonic() + _BOOKMARKS_LAST
         self._sent: dict[_Claim, Cursor] = {}
         #: The minute of the last outcomes, and the queues that have had any in it.

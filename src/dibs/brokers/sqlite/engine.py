@@ -12,6 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import Capabilities
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
@@ -33,6 +34,8 @@ from dibs.system.locks import is_held, try_lock
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
 
+_CAPABILITIES = replace(CAPABILITIES, server=f"SQLite {sqlite3.sqlite_version}")
+
 
 class SqliteEngine(Engine):
     """One database file. Thread-safe; a forked child opens the file again.
@@ -43,8 +46,6 @@ class SqliteEngine(Engine):
         handover_timeout: the most seconds that a write waits for other writers.
         may_create: create the file if it is missing.
     """
-
-    capabilities = replace(CAPABILITIES, server=f"SQLite {sqlite3.sqlite_version}")
 
     def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
         self._path = Path(address.path or "")
@@ -59,6 +60,11 @@ class SqliteEngine(Engine):
         self._space = Space(Path(os.path.realpath(self._path)))
         #: Per process, as a fork may happen while another thread holds it.
         self._opening: dict[int, threading.RLock] = {}
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """See `Engine.capabilities`."""
+        return _CAPABILITIES
 
     @contextmanager
     def session(self, *, checks_deadlock: bool = False) -> Iterator[SqliteSession]:
