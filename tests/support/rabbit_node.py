@@ -28,23 +28,9 @@ from tests.support.waiting import until
 
 _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
-_WITHOUT_PROC = "{vm_memory_calculation_strategy, allocated}, {total_memory_available_override_value, 4000000000}"
+_WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_available_override_value = 4GB\n"
 #: Several nodes share a machine. By default each would bind its busiest thread to the same core.
 _SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536"
-#: Most of a boot is spent on loading modules one by one, because RabbitMQ searches all that its libraries list for
-#: boot steps. Libraries without such steps therefore list none, and load on demand. The others load in one batch.
-_QUICK_BOOT = """\
-[application:load({application, App, lists:keystore(modules, 1, Keys, {modules, []})})
- || App <- [asn1, compiler, crypto, cuttlefish, erts, inets, observer_cli, os_mon, public_key, recon, redbug,
-            runtime_tools, ssl, stdout_formatter, syntax_tools, syslog, tools, xmerl],
-    Folder <- [code:lib_dir(App)], is_list(Folder),
-    {ok, [{application, _, Keys}]} <- [file:consult(lists:concat([Folder, "/ebin/", App, ".app"]))]].
-code:atomic_load([{Module, File, element(2, file:read_file(File))}
- || App <- [mnesia, osiris, ra, rabbit, rabbit_common, ranch],
-    File <- filelib:wildcard(code:lib_dir(App) ++ "/ebin/*.beam"),
-    Module <- [list_to_atom(filename:basename(File, ".beam"))],
-    Module =/= rabbit_feature_flags]).  % It has an on_load function, which a batch refuses.
-"""
 #: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
 _MOST_QUEUES = 150
 #: Each test process has ports of its own, so that none takes the port of a node that is down for a moment.
@@ -322,25 +308,20 @@ class Node:
         if not cookie.exists():
             cookie.write_text(self._cookie)
             cookie.chmod(0o400)
-        lines = self._config
+        lines = f"listeners.tcp.1 = 127.0.0.1:{self.port}\n"
+        if self._root != Path("/"):
+            lines += _WITHOUT_PROC
         if self._has_management:
             lines += f"management.tcp.port = {self.port + 10000}\nmanagement.tcp.ip = 127.0.0.1\n"
+        (self._directory / "rabbitmq.conf").write_text(lines + self._config)
         plugins = "rabbitmq_management" * self._has_management
         (self._directory / "enabled_plugins").write_text(f"[{plugins}].")
         # What is due before its queue has a leader is sent on again after this time; by default three minutes, which
         # tests of delays would have to wait after a kill on a busy machine.
         advanced = "{dead_letter_worker_publisher_confirm_timeout, 2000}"
-        advanced += ", {log, [{file, [{level, warning}]}]}"
-        if self._root != Path("/"):
-            advanced += f", {_WITHOUT_PROC}"
         if not self._has_streams:
             advanced += ", {forced_feature_flags_on_init, [quorum_queue]}"
-        if lines:
-            (self._directory / "rabbitmq.conf").write_text(lines)
-        # With Erlang terms alone, RabbitMQ need not parse the schema of rabbitmq.conf at each start.
-        terms = "advanced.config" if lines else "rabbitmq.config"
-        (self._directory / terms).write_text(f"[{{rabbit, [{advanced}]}}].\n")
-        (self._directory / ".erlang").write_text(_QUICK_BOOT)
+        (self._directory / "advanced.config").write_text(f"[{{rabbit, [{advanced}]}}].\n")
 
     def _environment(self) -> dict[str, str]:
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("RABBITMQ_", "ERL_"))}
@@ -358,7 +339,7 @@ class Node:
             "RABBITMQ_DIST_PORT": str(self._dist_port),
             "RABBITMQ_MNESIA_BASE": f"{directory}/mnesia",
             "RABBITMQ_LOG_BASE": f"{directory}/log",
-            "RABBITMQ_CONFIG_FILE": f"{directory}/rabbitmq",
+            "RABBITMQ_CONFIG_FILE": f"{directory}/rabbitmq.conf",
             "RABBITMQ_ADVANCED_CONFIG_FILE": f"{directory}/advanced.config",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{directory}/enabled_plugins",
             "RABBITMQ_GENERATED_CONFIG_DIR": f"{directory}/gen",
