@@ -104,10 +104,11 @@ def test_nothing_is_lost_on_postgresql_even_if_the_server_is_killed(postgres_wor
 
 
 @pytest.fixture
-def rabbit_node(rabbit_node: Node) -> Node:
-    """A server without the queues of other tests, which it would have to recover after each kill."""
-    rabbit_node.reset()
-    return rabbit_node
+def rabbit_node(tmp_path: Path) -> Iterator[Node]:
+    """A server of its own: it is killed again and again, and what other tests did to theirs is not the question."""
+    with Node(tmp_path / "node") as node:
+        node.start()
+        yield node
 
 
 @pytest.fixture

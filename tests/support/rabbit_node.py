@@ -142,12 +142,6 @@ class Node:
         self.eval("ok = rabbit:stop(), ok = rabbit:start().")
         self.starts += 1
 
-    def reset(self) -> None:
-        """Start RabbitMQ again without any data. Its VM stays."""
-        self.eval("ok = rabbit:stop().")
-        shutil.rmtree(self._directory / "mnesia")
-        self.eval("ok = rabbit:start().")
-
     def prepare(self) -> None:
         """Make the node ready for the next test. Data that a crash may have damaged is removed, and so is clutter."""
         if self._process is None:
@@ -158,7 +152,9 @@ class Node:
             or self.has_lost_log_writer()
             or int(self.eval("rabbit_amqqueue:count().")) > _MOST_QUEUES
         ):
-            self.reset()
+            self.eval("ok = rabbit:stop().")
+            shutil.rmtree(self._directory / "mnesia")
+            self.eval("ok = rabbit:start().")
         self._was_killed = False
         self._log_start = self._log.stat().st_size if self._log.exists() else 0
 
