@@ -1,0 +1,1 @@
+"""The side of each subject that Linux and macOS share."""
