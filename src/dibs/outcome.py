@@ -10,7 +10,7 @@ import msgspec
 from dibs.model.amounts import check_seconds
 from dibs.model.message import Message, to_datetime
 
-#: Why a message became a dead letter.
+#: Why a job is dead. A job that is dead by "dependency" is not a dead letter: it waits for the replay of an input.
 Reason = Literal[
     "failed",
     "crashed",
@@ -20,6 +20,7 @@ Reason = Literal[
     "no-consumer",
     "expired",
     "buried",
+    "dependency",
 ]
 
 #: Longest error text that is stored with a message, in UTF-8 bytes.
@@ -83,7 +84,17 @@ class Released(msgspec.Struct, frozen=True, tag="release", array_like=True):
     """The job returns to its queue, unstarted or interrupted. This costs no attempt."""
 
 
-Outcome = Done | RetryIn | Dead | Cancelled | Released
+class FannedOut(msgspec.Struct, frozen=True, tag="fan-out", array_like=True):
+    """The task returned outputs of prepared calls. Its job frees its slot and keys, and is pending until they end."""
+
+    #: The job itself in its next version, with its result and inputs. It has no keys, no due time and no expiry.
+    message: Message
+    #: The new members of its flow, inputs before their dependents. The broker stores them together with the outcome.
+    children: tuple[Message, ...]
+    run: Run | None = None
+
+
+Outcome = Done | RetryIn | Dead | Cancelled | Released | FannedOut
 
 
 class Retry(BaseException):

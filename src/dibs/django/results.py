@@ -16,6 +16,7 @@ from dibs import JobInfo
 from dibs.django.calls import project_time, restore_arguments, restore_task
 
 _STATUSES = {
+    "pending": TaskResultStatus.READY,
     "delayed": TaskResultStatus.READY,
     "ready": TaskResultStatus.READY,
     "running": TaskResultStatus.RUNNING,

@@ -13,10 +13,10 @@ from dibs.model.message import to_datetime
 from dibs.model.selection import TagFilter
 from dibs.outcome import Run
 
-#: The state of a job.
-Status = Literal["delayed", "ready", "running", "done", "dead", "cancelled"]
+#: The state of a job. It is "pending" while it waits for other jobs of its flow.
+Status = Literal["pending", "delayed", "ready", "running", "done", "dead", "cancelled"]
 #: All states, in the order of a job's life.
-STATUSES: tuple[Status, ...] = ("delayed", "ready", "running", "done", "dead", "cancelled")
+STATUSES: tuple[Status, ...] = ("pending", "delayed", "ready", "running", "done", "dead", "cancelled")
 ENDED: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 
 #: Stored in place of a private job's result.

@@ -25,7 +25,10 @@ SCHEDULE, TICK, TICK_DISTANCE = "dibs-schedule", "dibs-tick", "dibs-tick-distanc
 ORIGIN = "dibs-origin"
 #: The names of the tags that the call set. The job still lacks the tags from its arguments.
 OWN_TAGS = "dibs-own-tags"
+#: The header and the tag of a flow's member. See `dibs.model.flows`.
+FLOW = "dibs-flow"
 
+#: The tag of a flow does not count.
 MAX_TAGS = 16
 #: In characters.
 MAX_TAG_NAME, MAX_TAG_TEXT = 60, 256
@@ -46,7 +49,9 @@ def read_tags(headers: Mapping[str, Any]) -> dict[str, str]:
         for name, text in tags.items()
         if isinstance(text, str) and len(text) <= MAX_TAG_TEXT and is_tag_name(name)
     }
-    return valid if len(valid) <= MAX_TAGS else dict(sorted(valid.items())[:MAX_TAGS])
+    if len(valid) <= MAX_TAGS:
+        return valid
+    return dict(sorted(valid.items(), key=lambda tag: (tag[0] != FLOW, tag))[: MAX_TAGS + (FLOW in valid)])
 
 
 def is_tag_name(name: object) -> bool:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dibs.errors import BadOption
 from dibs.model.amounts import check_integer
+from dibs.model.headers import FLOW
 from dibs.model.message import Message
 
 KEYS = "dibs-keys"
@@ -44,6 +45,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     skips: bool = False
     #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
     follows: str = ""
+    #: The job belongs to a flow. It waits for its key, but it is never merged, and no call is merged into it.
+    is_member: bool = False
     #: The limit's name; "" if the job is not limited.
     limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
     #: A digest of the limit's name and the values of `by`.
@@ -93,6 +96,8 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
 
 def with_keys(message: Message, keys: Keys) -> Message:
     """Return the message with these keys."""
+    if keys.unique and FLOW in message.headers:
+        keys = replace(keys, is_member=True)
     return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
 
 

@@ -1,0 +1,276 @@
+"""How a message says that it belongs to a flow and waits for other jobs, and how it gets their results. No I/O.
+
+Every member has the header and the tag `dibs-flow`. A member that waits has the key `inputs` in its body, so that no
+worker of any version can run it. Its placeholders are texts with a random marker, which no user's text can contain.
+`release` replaces them without decoding the arguments. Brokers read bodies only through this module.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.errors import MessageTooLarge
+from dibs.model.headers import FLOW, TAGS
+from dibs.model.keys import read_keys, with_keys
+from dibs.model.message import Message
+from dibs.model.raised import raised_in
+
+__all__ = [
+    "FIRST_VERSION",
+    "FLOW",
+    "MOST_BYTES",
+    "MOST_JOBS",
+    "Input",
+    "InputEnd",
+    "InputUnusable",
+    "Membership",
+    "Stencil",
+    "check_count",
+    "check_size",
+    "death_detail",
+    "inputs_of",
+    "membership_of",
+    "release",
+    "result_of",
+    "with_membership",
+]
+
+#: The version of a member when it is enqueued.
+FIRST_VERSION = 1
+#: The jobs that one enqueue or fan-out adds to a flow, without the last one: a batch of this size has a callback.
+MOST_JOBS = 100_000
+#: Those jobs after compression, and the filled-in arguments of one job.
+MOST_BYTES = 15 * 1024 * 1024
+#: The characters of an error that reach the jobs that wait.
+DETAIL_CHARACTERS = 200
+
+_ADVICE = "Fan out in pages or levels: let a task prepare each part, and return its output."
+#: The flags of an input in a body.
+_MUST_SUCCEED, _NEEDS_RESULT, _IS_PRIVATE = 1, 2, 4
+#: The number of messages that `check_size` compresses at a time.
+_CHUNK = 256
+_HEADER = re.compile(r"([0-9]{1,15})/([^\x00-\x1f\ud800-\udfff]{1,200})")
+
+
+class Membership(msgspec.Struct, frozen=True, gc=False):
+    """The flow of a job, and the version of the job that a message carries."""
+
+    flow: str
+    version: int
+
+
+class Input(msgspec.Struct, frozen=True, gc=False):
+    """A job that another job waits for."""
+
+    job: str
+    #: False if any end will do.
+    must_succeed: bool
+    #: The waiting job has a placeholder for it, so `release` needs its `InputEnd`.
+    needs_result: bool
+
+
+class InputEnd(msgspec.Struct, frozen=True, gc=False):
+    """How an input ended."""
+
+    job: str
+    status: Literal["done", "dead", "cancelled"]
+    #: JSON. None unless the job is done and its result was kept.
+    result: bytes | None = None
+    #: Why the result of a done job was not kept, or `death_detail` of a dead one.
+    detail: str = ""
+
+
+class InputUnusable(Exception):
+    """A job cannot get its arguments. It becomes a dead letter with reason `bad-arguments` and this text."""
+
+
+class _Inputs(msgspec.Struct, frozen=True, omit_defaults=True):
+    #: Each job once, with its flags. A placeholder names a position in this list.
+    jobs: list[tuple[str, int]]
+    marker: str = ""
+    #: Milliseconds from the release to the earliest start.
+    delay: int = 0
+
+
+class _Body(msgspec.Struct, frozen=True, omit_defaults=True):
+    args: msgspec.Raw = msgspec.Raw(b"[]")
+    kwargs: msgspec.Raw = msgspec.Raw(b"{}")
+    #: What the task returned, if it fanned out.
+    result: msgspec.Raw = msgspec.Raw()
+    inputs: _Inputs | None = None
+
+
+class _Ended(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The JSON of `dibs.Ended`."""
+
+    id: str
+    status: str
+    #: The result as the only item, because None is a result too.
+    kept: tuple[msgspec.Raw, ...] = ()
+    detail: str = ""
+
+
+_BODY = msgspec.json.Decoder(_Body)
+
+
+def membership_of(headers: Mapping[str, object]) -> Membership | None:
+    """Return the flow in these headers. An invalid header counts as none."""
+    header = headers.get(FLOW)
+    found = _HEADER.fullmatch(header) if isinstance(header, str) else None
+    return None if found is None else Membership(found[2], int(found[1]))
+
+
+def with_membership(message: Message, flow: str, version: int) -> Message:
+    """Return the message with the header and the tag of a flow. Its unique key is marked as a member's."""
+    tags = {**message.tags, FLOW: flow}
+    message = replace(message, headers={**message.headers, FLOW: f"{version}/{flow}", TAGS: tags})
+    keys = read_keys(message.headers)
+    return message if keys is None else with_keys(message, keys)
+
+
+class Stencil:
+    """Collects the inputs of one call or result, and writes its placeholders and its body."""
+
+    def __init__(self) -> None:
+        self._marker = os.urandom(8).hex()
+        self._positions: dict[str, int] = {}
+        self._flags: list[int] = []
+
+    def add(self, job: str, *, must_succeed: bool) -> None:
+        """Wait for a job without taking its result."""
+        self._add(job, _MUST_SUCCEED * must_succeed)
+
+    def placeholder(self, job: str, *, must_succeed: bool, is_private: bool) -> str:
+        """Wait for a job, and return the text that stands for its result or, without `must_succeed`, its `Ended`."""
+        position = self._add(job, _MUST_SUCCEED * must_succeed | _NEEDS_RESULT | _IS_PRIVATE * is_private)
+        return f"dibs-input:{self._marker}:{'output' if must_succeed else 'ended'}:{position}"
+
+    def write(self, call: bytes, *, result: bytes = b"", delay: int = 0) -> bytes:
+        """Return the body of a job that waits. `delay` is in ms."""
+        inputs = _Inputs(list(zip(self._positions, self._flags, strict=True)), self._marker, delay)
+        body = _BODY.decode(call)
+        return _write(body.args, body.kwargs, result, msgspec.json.encode(inputs))
+
+    def _add(self, job: str, flags: int) -> int:
+        position = self._positions.setdefault(job, len(self._flags))
+        if position == len(self._flags):
+            self._flags.append(0)
+        self._flags[position] |= flags
+        return position
+
+
+def inputs_of(message: Message) -> list[Input]:
+    """Return the jobs that a message waits for, each once. An invalid body has none; its worker reports it."""
+    body = _read(message, b'"inputs"')
+    jobs = [] if body is None or body.inputs is None else body.inputs.jobs
+    return [Input(job, bool(flags & _MUST_SUCCEED), bool(flags & _NEEDS_RESULT)) for job, flags in jobs]
+
+
+def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
+    """Return a job whose inputs have ended as an ordinary job. A message without inputs is returned unchanged.
+
+    Args:
+        message: the job as it was enqueued, or as it fanned out.
+        ends: at least those of the inputs with `needs_result`, in any order.
+        now: in ms since 1970. The job's `delay` counts from here.
+
+    Raises:
+        InputUnusable: a result is missing, or the arguments become too large.
+    """
+    body = _read(message, b'"inputs"')
+    if body is None or (inputs := body.inputs) is None:
+        return message
+    first, *pieces = _write(body.args, body.kwargs, body.result).split(f'"dibs-input:{inputs.marker}:'.encode())
+    by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
+    for piece in pieces:
+        if size > MOST_BYTES:
+            break
+        name, _, rest = piece.partition(b'"')
+        value = _fill(name, inputs, by_job)
+        parts += value, rest
+        size += len(value) + len(rest)
+    if size > MOST_BYTES:
+        raise InputUnusable(
+            f"With the results of its inputs, the job's arguments have over {MOST_BYTES} bytes. Let the inputs store "
+            "large values elsewhere and return their names, or combine the results in several levels."
+        )
+    return replace(message, body=b"".join(parts), due=now + inputs.delay if inputs.delay else message.due)
+
+
+def _fill(name: bytes, inputs: _Inputs, ends: dict[str, InputEnd]) -> bytes:
+    kind, _, position = name.partition(b":")
+    if not (position.isdigit() and len(position) < 10) or int(position) >= len(inputs.jobs):
+        raise InputUnusable("A placeholder in the job's body names no input.")
+    job, flags = inputs.jobs[int(position)]
+    if (end := ends.get(job)) is None:
+        raise InputUnusable(f"The end of the input {job} is not known.")
+    if flags & _IS_PRIVATE:
+        reason = end.detail.partition(":")[0] if end.status == "dead" else "The task is private."
+        end = InputEnd(job, end.status, None, reason)
+    detail = "" if end.result is not None else end.detail[: 2 * DETAIL_CHARACTERS]
+    if kind == b"ended":
+        kept = () if end.result is None else (msgspec.Raw(end.result),)
+        return msgspec.json.encode(_Ended(job, end.status, kept, detail))
+    if end.result is None:
+        raise InputUnusable(
+            f"The job needs the result of the input {job}, which is {end.status} but has none. {detail}".rstrip()
+        )
+    return end.result
+
+
+def result_of(message: Message) -> bytes | None:
+    """Return the filled-in result of a job that fanned out and was released. Any other message has none."""
+    body = _read(message, b'"result"')
+    return None if body is None or body.inputs is not None else bytes(body.result) or None
+
+
+def death_detail(reason: str, error: str | None) -> str:
+    """Return `InputEnd.detail` of a dead job, as in "failed: KeyError: 'a'". Pass no error for a private job."""
+    said = ": ".join(part for part in map(str.strip, raised_in(error or "")) if part)
+    return f"{reason}: {said[:DETAIL_CHARACTERS]}" if said else reason
+
+
+def check_count(count: int) -> None:
+    """Raise `MessageTooLarge` if one enqueue or fan-out cannot add so many jobs to a flow."""
+    if count > MOST_JOBS + 1:
+        raise MessageTooLarge(f"The flow has more than {MOST_JOBS:,} jobs before its last one. {_ADVICE}")
+
+
+def check_size(messages: Sequence[Message], most_bytes: int = MOST_BYTES) -> None:
+    """Raise `MessageTooLarge` if the new members of a flow are too many, or too large after compression."""
+    check_count(len(messages))
+    chunks = [msgspec.msgpack.encode(messages[start : start + _CHUNK]) for start in range(0, len(messages), _CHUNK)]
+    if sum(map(len, chunks)) <= most_bytes:
+        return
+    compressor, size = zlib.compressobj(1), 0
+    for chunk in map(memoryview, chunks):
+        for start in range(0, len(chunk), 1 << 20):
+            if size <= most_bytes:
+                size += len(compressor.compress(chunk[start : start + (1 << 20)]))
+    if size + len(compressor.flush()) > most_bytes:
+        raise MessageTooLarge(
+            f"The flow's {len(messages):,} jobs have over {most_bytes} bytes after compression. Pass ids instead of "
+            f"large values. {_ADVICE}"
+        )
+
+
+def _read(message: Message, key: bytes) -> _Body | None:
+    """Return the parts of a body that may have this key."""
+    if message.body.find(key) < 0:
+        return None
+    try:
+        return _BODY.decode(message.body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+def _write(args: msgspec.Raw, kwargs: msgspec.Raw, result: bytes | msgspec.Raw, inputs: bytes = b"") -> bytes:
+    parts = {b"args": args, b"kwargs": kwargs, b"result": result, b"inputs": inputs}
+    return b"{%b}" % b",".join(b'"%b":%b' % (key, bytes(value)) for key, value in parts.items() if len(value))
