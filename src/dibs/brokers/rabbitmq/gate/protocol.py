@@ -49,6 +49,8 @@ class Offer(_Fields, frozen=True):
     declared: int = 0
     #: Set by a move or a purge, which takes the waiting jobs in this state regardless of their keys.
     takes: PurgeState | None = None
+    #: It records the ends of jobs in the log of flows. Others, such as moves and older versions, get no such job.
+    flows: bool = False
 
 
 class Report(_Fields, frozen=True, tag="report"):

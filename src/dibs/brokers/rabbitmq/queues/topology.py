@@ -17,7 +17,7 @@ from typing import Any
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp import errors
-from dibs.brokers.rabbitmq.amqp.channel import Channel
+from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.codec import SHORT_STRING_BYTES
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
@@ -60,6 +60,8 @@ HIGH_PRIORITY = 5
 LOST = "dibs"
 #: A pseudo-queue that stands for the queues of unique and limited jobs, and their name in the control stream.
 GATE = "dibs.gate"
+#: A pseudo-queue that stands for the log of flows, and for the gate, whose owner reads the log.
+FLOWS = "dibs.gate.flows"
 
 _NO_DEAD_LETTERS = "A dead-letter queue is unavailable. error=%s"
 
@@ -79,6 +81,7 @@ class Names(LedgerNames):
         #: The exchange for the gate's reports and inboxes, and the gate's two queues.
         self.gate = f"{self._prefix}{GATE}"
         self.gate_jobs, self.gate_reports = f"{self.gate}.jobs", f"{self.gate}.reports"
+        self.flow_log = f"{self._prefix}{FLOWS}"
 
     def stored(self, queue: str) -> str:
         """Return the name under which the server has `queue`.
@@ -265,8 +268,23 @@ class Topology:
 
     async def _ensure_queue(self, connection: Connection, queue: str) -> None:
         async with self._declaring_queue[queue]:
-            if queue not in self._queues:
-                await (self._declare_gate(connection) if queue == GATE else self._declare_queue(connection, queue))
+            if queue in self._queues:
+                return
+            if queue == FLOWS:
+                await self._declare_flow_log(connection)
+            elif queue == GATE:
+                await self._declare_gate(connection)
+            else:
+                await self._declare_queue(connection, queue)
+
+    async def _declare_flow_log(self, connection: Connection) -> None:
+        """Declare the log before the gate. See `_declare_queue` for the order."""
+        log = self.names.flow_log
+        await self.probe.declare(connection, log, QUORUM | SINGLE_CONSUMER)
+        await self._ensure_queue(connection, GATE)
+        await self._ensure_exchanges(connection)
+        await request(connection, "queue_bind", queue=log, exchange=self.names.exchange, routing_key=log)
+        self._queues.add(FLOWS)
 
     async def _declare_gate(self, connection: Connection) -> None:
         """Announce the gate first, so that no crash leaves jobs in a gate of which the workers do not know."""
