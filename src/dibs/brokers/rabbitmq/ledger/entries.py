@@ -17,13 +17,13 @@ import msgspec
 
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.codec import ENCODER
-from dibs.model.headers import TAGS, user_headers
+from dibs.model.headers import FLOW, TAGS, user_headers
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import visible_tags
-from dibs.outcome import Cancelled, Dead, Done, Reason, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Reason, RetryIn, Run
 
-#: In the headers of an entry, this marks a unique or limited job. Its keys could reveal private arguments.
+#: In the headers of an entry, this marks a job that waits in the gate. Its keys could reveal private arguments.
 GATED = "dibs-gated"
 
 
@@ -208,6 +208,31 @@ class LimitSet(msgspec.Struct, frozen=True, tag=31, array_like=True):
     running: int | None
 
 
+class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
+    """A job waits for its inputs, or no longer does. The entry with the highest version, then time, counts."""
+
+    id: str
+    #: The job's version in its flow.
+    version: int
+    #: By the clock of the gate's owner. Any other writer gives 0.
+    at: int
+    is_pending: bool
+    #: Its ended inputs while it is pending, as in `Noted`.
+    progress: bytes | None = None
+    #: Its values after the release, as in `Enqueued`.
+    due: int | None = None
+    body: bytes | None = None
+
+
+class FanOut(Ended, frozen=True, tag=41, array_like=True):
+    """A run fanned out. It has a kind of its own, because older readers take an unknown outcome for a cancel."""
+
+    @property
+    def is_final(self) -> bool:
+        """False: the job waits for its new inputs."""
+        return False
+
+
 Entry = (
     Enqueued
     | Ended
@@ -223,6 +248,8 @@ Entry = (
     | Merged
     | LimitSet
     | InUse
+    | Awaiting
+    | FanOut
 )
 
 #: Begins a msgpack array of up to 15; so many of them are written together at the most, or about so many bytes.
@@ -312,7 +339,7 @@ def interrupted(message: Message, run: Run, worker: str, at: int) -> Interrupted
     )
 
 
-def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: str, at: int) -> Ended:
+def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut, worker: str, at: int) -> Ended:
     """Return the entry for what came of a message.
 
     Args:
@@ -323,7 +350,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: 
     """
     run, crashes, due, next_attempt = outcome.run, message.crashes, None, None
     result = note = reason = error = None
-    latest = message
+    latest, kind = message, Ended
     match outcome:
         case Done():
             word, result, note = "done", outcome.result, outcome.note
@@ -335,12 +362,14 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled, worker: 
         case Dead():
             word, reason, error = "dead", outcome.reason, outcome.error
             crashes = crashes if outcome.crashes is None else outcome.crashes
+        case FannedOut():
+            word, latest, kind = "fanned-out", outcome.message, FanOut
         case _:
             assert_never(outcome)
     if message.is_private:
         result = error = None
         note = PRIVATE_NOTE if word == "done" else None
-    return Ended(
+    return kind(
         message.id,
         message.queue,
         message.task,
@@ -381,4 +410,4 @@ def _tags_header(message: Message) -> str | None:
 
 
 def _gated_mark(message: Message) -> dict[str, object]:
-    return {} if read_keys(message.headers) is None else {GATED: True}
+    return {} if read_keys(message.headers) is None and FLOW not in message.headers else {GATED: True}

@@ -9,7 +9,17 @@ from __future__ import annotations
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import GATED, Began, Ended, Enqueued, Interrupted, Merged, Noted
+from dibs.brokers.rabbitmq.ledger.entries import (
+    GATED,
+    Awaiting,
+    Began,
+    Ended,
+    Enqueued,
+    FanOut,
+    Interrupted,
+    Merged,
+    Noted,
+)
 from dibs.brokers.tables.tags import read_headers
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 
@@ -37,6 +47,7 @@ class JobHistory:
 
     __slots__ = (
         "attempt",
+        "awaiting",
         "begun",
         "body",
         "content_type",
@@ -114,6 +125,8 @@ class JobHistory:
         self.retry: Ended | None = None
         #: The last call that was merged into this job.
         self.merge: Merged | None = None
+        #: The newest state of its wait for inputs.
+        self.awaiting: Awaiting | None = None
         #: Further outcomes, which count if a replay turns out to precede them.
         self.ends: list[Ended] = []
         #: Progress and log, each with its time.
@@ -141,13 +154,25 @@ class JobHistory:
     @property
     def is_rare(self) -> bool:
         """Whether it has state that the columns of `dibs_jobs` cannot hold."""
-        said = self.retry or self.ends or self.progress or self.log or self.begun or self.merge
+        said = self.retry or self.ends or self.progress or self.log or self.begun or self.merge or self.awaiting
         return bool(said or self.replayed or self.dropped or self.was_interrupted)
 
     @property
     def is_gated(self) -> bool:
-        """Whether it is unique or limited."""
+        """Whether it waits in the gate: it is unique, limited or in a flow."""
         return self.headers is not None and f'"{GATED}":true' in self.headers
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether it waits for its inputs."""
+        return self.state == READY and self.awaiting is not None and self.awaiting.is_pending
+
+    @property
+    def shown_progress(self) -> bytes | None:
+        """The ended inputs of a pending job, else the job's own progress."""
+        if self.awaiting is not None and self.is_pending:
+            return self.awaiting.progress
+        return None if self.progress is None else self.progress[1]
 
     @property
     def last_run(self) -> RunRow | None:
@@ -192,7 +217,9 @@ class JobHistory:
         self.is_private = int(entry.is_private)
         if entry.log:
             self._add_log(entry.at, entry.log)
-        if entry.outcome not in _ENDS:
+        if isinstance(entry, FanOut):
+            self._add_run(entry)
+        elif entry.outcome not in _ENDS:
             self._add_retry(entry)
         elif self.state == READY:
             self._end(entry)
@@ -245,8 +272,25 @@ class JobHistory:
         if at > self.dropped and at >= _second(self.enqueued):
             self.dropped = at
 
-    def apply_merge(self, merge: Merged) -> None:
-        """Bring the job forward, after all other entries: its enqueue may be recorded later than the merge."""
+    def add_awaiting(self, entry: Awaiting) -> None:
+        """Record that it is pending or released."""
+        if self.awaiting is None or (entry.version, entry.at) >= (self.awaiting.version, self.awaiting.at):
+            self.awaiting = entry
+
+    def apply_changes(self) -> None:
+        """Apply a merge and a release, after all other entries: the enqueue may be recorded later than they are."""
+        if self.merge is not None:
+            self._apply_merge(self.merge)
+        if self.awaiting is not None and not self.awaiting.is_pending:
+            self._apply_release(self.awaiting)
+
+    def _apply_release(self, release: Awaiting) -> None:
+        if release.body is not None:
+            self.body = release.body
+        if release.at >= max(self.replayed, self.retry.at if self.retry else 0):
+            self.due = release.due
+
+    def _apply_merge(self, merge: Merged) -> None:
         if merge.at >= (self.enqueued or 0):
             self.priority, self.expires = merge.priority, merge.expires
             if merge.at >= max(self.replayed, self.retry.at if self.retry else 0):
@@ -266,6 +310,8 @@ class JobHistory:
                 said = max(self.enqueued or 0, self.replayed, self.retry.at if self.retry else 0)
                 # A purge spares delayed jobs, and drops gated ones by id. A failed enqueue spares none.
                 return (max(said, self.due or 0) <= purged and not self.is_gated) or said <= self.dropped
+            case 3 if self.reason == "dependency":  # it has no dead letter that could be dropped
+                return False
             case 3:
                 ended = self.ended or 0
                 return ended <= dropped or bool(self.dropped and (self.enqueued or ended) <= self.dropped)
@@ -290,7 +336,7 @@ class JobHistory:
             self._begin(said * 1000)
             self._forget_runs_before(_EVER)
             self._forget_ends_before(_EVER)
-            self.enqueued = self.due = self.expires = self.headers = None
+            self.enqueued = self.due = self.expires = self.headers = self.awaiting = None
             self.priority, self.body, self.content_type, self.note = DEFAULT_PRIORITY, b"", None, None
         return said >= known
 

@@ -20,12 +20,14 @@ from typing import assert_never
 
 from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.entries import (
+    Awaiting,
     Began,
     Cancel,
     Dropped,
     Ended,
     Enqueued,
     Entry,
+    FanOut,
     Interrupted,
     InUse,
     LimitSet,
@@ -246,7 +248,7 @@ class Index:
         wide: dict[tuple[str, str], None] = {}
         for entry in said:
             match entry:
-                case Began() | Enqueued() | Ended() | Noted() | Interrupted():
+                case Began() | Enqueued() | Ended() | Noted() | Interrupted() | Awaiting():
                     words.append((entry.id, entry))
                 case Merged():
                     merges.store(self._connection, entry)
@@ -282,21 +284,10 @@ class Index:
                 job.add_ended(entry)  # type: ignore[arg-type]  # `match` costs ten times as much
             elif kind is Enqueued:
                 job.add_enqueued(entry)  # type: ignore[arg-type]
-            elif kind is Noted:
-                job.add_noted(entry)  # type: ignore[arg-type]
-            elif isinstance(entry, Began):
-                job.add_began(entry)
-            elif isinstance(entry, Interrupted):
-                job.add_interrupted(entry)
-            elif isinstance(entry, Replayed):
-                job.add_replayed(entry.at, entry.queue)
-            elif isinstance(entry, Merged):
-                job.merge = entry
-            elif isinstance(entry, Dropped):
-                job.add_dropped(entry.at)
+            else:
+                _add_rare(job, entry)
         for job in books.values():
-            if job.merge is not None:
-                job.apply_merge(job.merge)
+            job.apply_changes()
         ends = [(entry, books[job_id]) for job_id, entry in words if isinstance(entry, Ended)]
         statistics.count(self._connection, ends, now)
         self._store(books.values(), now)
@@ -386,15 +377,16 @@ class Index:
         # A stored run may have turned out to be the job's last, which the job's own columns hold.
         many(_DELETE_RUN, [(a.id, a.attempt, a.started, a.worker) for a in living if a.last_run])
         lostruns.store(self._connection, [a for a in living if a.had_begun])
+        notes = [(a.id, a.shown_progress, a.log) for a in told]
         many(
             _PUT_NOTES,
             [
-                (a.id, a.progress and a.progress[1].decode("utf-8", "replace"), a.log and json.dumps(a.log[1]))
-                for a in told
-                if a.progress or a.log
+                (job_id, progress and progress.decode("utf-8", "replace"), log and json.dumps(log[1]))
+                for job_id, progress, log in notes
+                if progress or log
             ],
         )
-        many(_DELETE_NOTES, [(a.id,) for a in told if not (a.progress or a.log)])
+        many(_DELETE_NOTES, [(job_id,) for job_id, progress, log in notes if not (progress or log)])
 
     def _mark(self, queue: str, *, purged: int = 0, dropped: int = 0) -> None:
         before = self._marks.get(queue, (0, 0))
@@ -420,6 +412,25 @@ class Index:
             self._store(self._load(ids).values(), now)
         merges.forget(self._connection, self._gone - _MOST_GONE)
         self._connection.execute(_FORGET_GONE, (self._gone - _MOST_GONE,))
+
+
+def _add_rare(job: JobHistory, entry: Entry) -> None:
+    if isinstance(entry, Noted):
+        job.add_noted(entry)
+    elif isinstance(entry, Began):
+        job.add_began(entry)
+    elif isinstance(entry, Interrupted):
+        job.add_interrupted(entry)
+    elif isinstance(entry, Replayed):
+        job.add_replayed(entry.at, entry.queue)
+    elif isinstance(entry, Merged):
+        job.merge = entry
+    elif isinstance(entry, Awaiting):
+        job.add_awaiting(entry)
+    elif isinstance(entry, FanOut):
+        job.add_ended(entry)
+    elif isinstance(entry, Dropped):
+        job.add_dropped(entry.at)
 
 
 def _is_sound(entry: Entry) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Merged
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Merged
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
 from dibs.brokers.tables.queries import PARKED
 
@@ -20,6 +20,7 @@ COLUMNS = (
 _ATTRIBUTES = tuple("is_private" if name == "private" else name for name in COLUMNS)
 _all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
 _DUE = COLUMNS.index("due")
+PENDING = 2 * PARKED - 1
 
 
 class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
@@ -36,6 +37,7 @@ class ExtraFields(msgspec.Struct, frozen=True, array_like=True):
     begun: list[Beginning] = []
     was_interrupted: bool = False
     merge: Merged | None = None
+    awaiting: Awaiting | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -49,16 +51,18 @@ def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHist
     job.indexed_headers = None if seq is None else job.headers
     if job.state == DELAYED:
         job.state = READY
-        if job.due is not None and job.due >= PARKED and job.is_gated:
+        if job.due == PENDING:
+            job.due = None  # the release brings it
+        elif job.due is not None and job.due >= PARKED:
             job.due = job.due - PARKED or None
     job.seq = seq
     return job
 
 
 def to_columns(a: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
-    if a.state == READY and a.is_gated:  # parked, as in the SQLite broker
+    if a.state == READY and (a.is_gated or a.is_pending):  # parked, as in the SQLite broker
         row = [DELAYED, *_all_but_state(a)]
-        row[_DUE] = PARKED + (a.due or 0)
+        row[_DUE] = PENDING if a.is_pending else PARKED + (a.due or 0)
         return tuple(row)
     state = DELAYED if a.state == READY and a.due is not None and a.due > now else a.state
     return (state, *_all_but_state(a))
@@ -70,7 +74,7 @@ def add_beside(job: JobHistory, beside: ExtraFields) -> None:
     job.retry, job.ends = beside.retry, list(beside.ends)
     job.progress, job.log = beside.progress, beside.log
     job.begun, job.had_begun = list(beside.begun), bool(beside.begun)
-    job.merge = beside.merge
+    job.merge, job.awaiting = beside.merge, beside.awaiting
     job.was_interrupted = beside.was_interrupted
 
 
@@ -80,7 +84,7 @@ def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
         columns = to_columns(job, 2**62)
         if job.state in {DONE, CANCELLED}:  # for good, so only its times are of use
             job.body, job.result, job.error, job.death_error = b"", None, None, None
-            job.headers = None
+            job.headers = job.awaiting = None
             columns = to_columns(job, 2**62)
     return _ENCODER.encode(
         ExtraFields(
@@ -94,5 +98,6 @@ def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
             job.begun,
             job.was_interrupted,
             job.merge,
+            job.awaiting,
         )
     )

@@ -20,6 +20,8 @@ def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistor
     for entry, job in ended:
         if entry.at < now - history.KEPT or entry.at > now + history.KEPT or entry.outcome not in KINDS:
             continue
+        if entry.reason == "dependency":  # one failure counts once
+            continue
         tally.add(
             entry.queue,
             entry.outcome,
