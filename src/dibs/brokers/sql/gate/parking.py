@@ -84,15 +84,16 @@ class _Merger:
         running = jobs.gate.find_running(connection, skipping) if skipping else ()
         self._waiting = defaultdict[str, list[GatedJob]](list)
         for job in waiting:
-            self._waiting[job.keys.unique].append(job)
-        self._running = {job.keys.unique: job for job in running}
+            if not job.keys.is_member:
+                self._waiting[job.keys.unique].append(job)
+        self._running = {job.keys.unique: job for job in running if not job.keys.is_member}
         self._now = jobs.now()
         self._changed: dict[int, GatedJob] = {}
         self._merged = Merges()
 
     def add(self, call: GatedJob, prefix: str) -> None:
         """Merge a call into a job of its key, or make it the waiting job."""
-        key = call.keys.unique
+        key = "" if call.keys.is_member else call.keys.unique
         if key and (job := self._next_waiting(call.keys)):
             message, waiting = _to_message(call, prefix), _to_message(job, prefix)
             self._merged.add(message, job.id, waiting.headers)
