@@ -24,16 +24,21 @@ from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables import history, pruning
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import DUE, PARKED
+from dibs.brokers.tables.queries import DUE, PARKED, PENDING, STALLED
 from dibs.brokers.tables.schema import insert_into
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message, now_ms
 
-#: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready.
+#: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready, a
+#: pending job as delayed, and a stalled job as neither.
 WAITING: dict[PurgeState, tuple[str, ...]] = {
     "ready": ("state = 0", f"state = 1 AND due BETWEEN {PARKED} AND {PARKED} + :now"),
-    "delayed": ("state = 1 AND due IS NULL", f"state = 1 AND due < {PARKED}", f"state = 1 AND due > {PARKED} + :now"),
+    "delayed": (
+        "state = 1 AND due IS NULL",
+        f"state = 1 AND due < {PARKED}",
+        f"state = 1 AND due > {PARKED} + :now AND due <> {STALLED}",
+    ),
 }
 
 #: A row's `seq` and its job's id. Both are needed, because a free `seq` is used again.
@@ -142,11 +147,16 @@ WHERE (seq, receipt) IN (SELECT json_extract(value, '$[0]'), json_extract(value,
 RETURNING id, queue
 """
 
+# Served by the index of the ids.
+_IS_PENDING = f"id IN (SELECT value FROM json_each(?)) AND +state = 1 AND +due IN ({STALLED}, {PENDING})"  # noqa: S608
+_PENDING = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE {_IS_PENDING} ORDER BY +seq"  # noqa: S608
+_DELETE_PENDING = f"DELETE FROM dibs_jobs WHERE {_IS_PENDING}"  # noqa: S608
+
 # Served by the index of the ids, as there are few requests. The plus sign rules out the indexes of the states.
 _IS_CANCELLABLE = "id IN (SELECT job FROM dibs_cancels) AND +state IN (0, 1)"
 _CANCELLABLE = f"SELECT {_REMOVED} FROM dibs_jobs WHERE {_IS_CANCELLABLE}"  # noqa: S608
 _CANCEL_KEPT = f"""
-UPDATE dibs_jobs SET state = 5, started = NULL, ended = ?1, worker = NULL,
+UPDATE dibs_jobs SET state = 5, started = NULL, ended = ?1, worker = NULL, reason = NULL, death_error = NULL,
        headers = iif(private, NULL, headers), properties = nullif(rtrim(properties), '{{}}'),
        note = iif(private, ?2, NULL), error = iif(private, NULL, error), body = iif(private, x'', body)
 WHERE {_IS_CANCELLABLE} AND keep > 0
@@ -209,6 +219,9 @@ class JobTable:
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:  # noqa: ARG002
         """Keep other transactions from changing these jobs until the commit. The result may omit unknown ids."""
         return ids
+
+    def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
+        """Do as `lock` for these flows, or for all. A transaction must call it before it locks any job."""
 
     def is_duplicate(self, fault: Exception) -> bool:
         """Tell whether one of `faults` means that a job's id is taken."""
@@ -311,6 +324,15 @@ class JobTable:
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
         """Do as `requeue` for the first `most` jobs of a worker. A death is counted in their `returns`."""
         return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)).fetchall())
+
+    def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
+        """Delete the pending and stalled jobs among these, with their bodies. Return them for another `insert`."""
+        named = (json.dumps(list(ids)),)
+        taken = list(starmap(rows.JobRow, connection.execute(_PENDING, named).fetchall()))
+        connection.execute(_DELETE_PENDING, named)
+        if large := [(row.id,) for row in taken if len(row.body) > BODY_BYTES]:
+            connection.executemany(_DROP_BODY, large)
+        return taken
 
     def cancel_requested(self, connection: Connection) -> list[Removed]:
         """Cancel the waiting jobs that `dibs_cancels` names, and delete those that are not kept."""

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from dibs.brokers.tables.queries import BODY, LAST_MS, read_time
+from dibs.brokers.tables.queries import BODY, LAST_MS, PENDING, STALLED, read_time
 from dibs.brokers.tables.schema import select_list
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
@@ -245,7 +245,8 @@ def shift(row: _Row, ms: int) -> _Row:
     """Return a row whose times are later by `ms`. See `JobTable.skew`."""
     if not ms:
         return row
-    return replace(row, **{name: time + ms for name in _TIMES if (time := getattr(row, name, None))})
+    times = {name: time for name in _TIMES if (time := getattr(row, name, None)) and time not in (PENDING, STALLED)}
+    return replace(row, **{name: time + ms for name, time in times.items()})
 
 
 def was_dead(receipt: int) -> bool:

@@ -76,7 +76,8 @@ WHERE past.ended >= :since AND past.started IS NOT NULL AND {IN_SCOPE}
 # Served by dibs_dead, with one lookup per queue. It is read only as far as the merged result needs.
 DEAD_LAST = """
 SELECT id, task, queue, attempt, coalesce(ended, 0), worker, 'dead', reason, coalesce(death_error, error), private
-FROM dibs_jobs WHERE state = 3 AND queue = :queue ORDER BY ended DESC LIMIT :limit
+FROM dibs_jobs WHERE state = 3 AND queue = :queue AND coalesce(reason, '') <> 'dependency'
+ORDER BY ended DESC LIMIT :limit
 """
 # Newest first by the row's number. Runs whose job has since ended or been replayed are left out.
 FAILED_LAST = f"""

@@ -35,6 +35,8 @@ from dibs.model.message import now_ms
 #: The states, by their stored numbers. A delayed job that is due is reported as ready.
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
 _DELAYED, _DEAD = 1, 3
+#: A selection numbers the statuses in this order.
+_SELECTABLE: tuple[Status, ...] = (*_STATUSES, "pending")
 #: The last millisecond whose year has four digits.
 LAST_MS = 253_402_300_799_999
 #: Greater than every `seq`.
@@ -56,9 +58,12 @@ BODY_SIZE = "coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE
 
 #: The year 3000. It is added to the `due` of a unique or limited job while that waits: see `brokers.sql.gate`.
 PARKED = 32_503_680_000_000
-IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {2 * PARKED - 1}"
-#: The time at which a job is really due.
-DUE = f"CASE WHEN due BETWEEN {PARKED} AND {2 * PARKED - 1} THEN nullif(due - {PARKED}, 0) ELSE due END"
+#: The `due` of a delayed row whose job waits for other jobs, and of one that is dead by `dependency`.
+PENDING, STALLED = 2 * PARKED - 1, 2 * PARKED - 2
+_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
+IS_PARKED = f"state = 1 AND due BETWEEN {PARKED} AND {STALLED - 1}"
+#: The time at which a job is really due, or one of those two marks.
+DUE = f"CASE WHEN due BETWEEN {PARKED} AND {STALLED - 1} THEN nullif(due - {PARKED}, 0) ELSE due END"
 
 #: Selects the jobs of a namespace. Its parameters come from `scope`.
 IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_each(:hidden))"
@@ -112,10 +117,11 @@ _RUNS = """
 SELECT job, attempt, started, ended, worker, outcome, error FROM dibs_runs
 WHERE job IN (SELECT value FROM json_each(?)) ORDER BY job, rowid
 """
-#: Tells whether a job is selected. `:statuses` has one bit for each selected state.
+#: Tells whether a job is selected. `:statuses` has one bit for each selected status.
 FITS = f"""
 (CAST(:statuses AS BIGINT) IS NULL
- OR (1 << CASE WHEN state = 1 AND coalesce({DUE}, 0) <= :now THEN 0 ELSE state END) & :statuses <> 0)
+ OR (1 << CASE WHEN state <> 1 THEN state WHEN due = {PENDING} THEN 6 WHEN due = {STALLED} THEN 3
+               WHEN coalesce({DUE}, 0) <= :now THEN 0 ELSE 1 END) & :statuses <> 0)
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
@@ -153,6 +159,11 @@ _PLACES = (
     "SELECT seq FROM dibs_jobs WHERE state = 4 AND state >= 4 AND +seq < :before LIMIT :few",
     "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
 )
+# Served by dibs_delayed, with one lookup per queue.
+_MARKED_PLACES = """
+SELECT seq FROM dibs_jobs WHERE state = 1 AND due = :mark AND +seq < :before
+AND queue IN (SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high) LIMIT :few
+"""
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.
 TASKS = """
@@ -164,17 +175,17 @@ _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # can check the clock.
 BACKLOG = (
     "SELECT task, 1 FROM dibs_jobs WHERE state = 0 AND queue = ? LIMIT ?",
-    "SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ? LIMIT ?",
+    f"SELECT task, 1 FROM dibs_jobs WHERE state = 1 AND queue = ? AND coalesce(due, 0) <> {STALLED} LIMIT ?",  # noqa: S608
 )
 #: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
 #: The most jobs of one queue and state that are counted by task. A server's answer cannot be cut short by the clock.
 _MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
-ENDINGS = """
+ENDINGS = f"""
 SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND +state >= 3 AND queue || '' BETWEEN ? AND ?
-"""
+WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= 3 OR +due = {STALLED}) AND queue || '' BETWEEN ? AND ?
+"""  # noqa: S608
 EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
@@ -244,8 +255,9 @@ def jobs(
     """
     deadline = time.monotonic() + budget
     now = now_ms() if now is None else now
+    statuses = selection.statuses
     wanted = {
-        "statuses": None if selection.statuses is None else sum(1 << _STATUSES.index(s) for s in selection.statuses),
+        "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
         **scope(prefix, hidden),
         "task": selection.task,
         "reason": selection.reason,
@@ -380,40 +392,49 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
         return [seq for (seq,) in connection.execute(PLACES_OF_IDS, (named, wanted["before"]))]
     if selection.statuses is None:
         return None
-    states = {_STATUSES.index(status) for status in selection.statuses}
+    states = {_STATUSES.index(status) for status in selection.statuses if status != "pending"}
     if 0 in states:
         states.add(_DELAYED)  # their time may have come
+    searches = [(_PLACES[state], wanted) for state in states]
+    if _DELAYED not in states:
+        marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
+        searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks]
     places: list[int] = []
-    for state in states:
-        room = {**wanted, "few": most + 1 - len(places)}
-        places += [seq for (seq,) in connection.execute(_PLACES[state], room)]
+    for statement, parameters in searches:
+        room = {**parameters, "few": most + 1 - len(places)}
+        places += [seq for (seq,) in connection.execute(statement, room)]
         if len(places) > most:
             return None
     return sorted(places, reverse=True)
 
 
 def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
-    is_due = row.state == _DELAYED and (row.due is None or row.due <= now)
     return JobInfo(
         id=row.id,
         task=row.task,
         queue=row.queue.removeprefix(prefix),
-        status="ready" if is_due else _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled",
+        status=_to_status(row, now),
         priority=row.priority,
         attempt=max(1, row.attempt),
         crashes=max(0, row.crashes),
         enqueued=read_time(row.enqueued),
-        due=read_time(row.due),
+        due=None if row.due in _MARKS else read_time(row.due),
         expires=read_time(row.expires),
         started=read_time(row.started),
         ended=read_time(row.ended),
         worker=row.worker,
         reason=row.reason,
-        error=None if row.private else row.error,
+        error=None if row.private and row.reason != "dependency" else row.error,
         progress=_decode(_PROGRESS, row.progress),
         is_private=bool(row.private),
         tags=read_tags(tags.read_headers(row.headers)),
     )
+
+
+def _to_status(row: _Summary, now: int) -> Status:
+    if row.state != _DELAYED:
+        return _STATUSES[row.state] if 0 <= row.state < len(_STATUSES) else "cancelled"
+    return _MARKS.get(row.due) or ("ready" if row.due is None or row.due <= now else "delayed")
 
 
 def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo]:
@@ -472,8 +493,8 @@ def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
 
 def _to_ending(values: list[Any]) -> Ending:
     state, private, result, note, reason, error = values
-    if state == _DEAD:
-        return Ending(status="dead", reason=reason, error=None if private else error)
+    if state in (_DEAD, _DELAYED):  # the error of a stalled job is about another job
+        return Ending(status="dead", reason=reason, error=None if private and reason != "dependency" else error)
     if state == _STATUSES.index("done"):
         return Ending(status="done", result=None if private else result, note=note)
     return Ending(status="cancelled")

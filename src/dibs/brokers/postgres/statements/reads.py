@@ -13,11 +13,12 @@ from dibs.ledger.tally import Sums
 
 # Served by the primary keys. OFFSET hides the selection from the planner, which sorts all jobs if it expects few
 # to fit. A table without a selected state is skipped, so that a backlog does not hide the finished jobs, nor the
-# reverse. Finished jobs have no lane, and their states are the bits from 16 on.
+# reverse. Finished jobs have no lane, and their states are the bits 16 and 32.
 _FITTING = f"""
 SELECT seq, CASE WHEN {FITS} THEN seq END FROM (
     SELECT * FROM dibs_jobs WHERE seq < :before
-    AND (lane IS NULL AND (:statuses >= 16) IS NOT FALSE OR lane IS NOT NULL AND (:statuses % 16 > 0) IS NOT FALSE)
+    AND (lane IS NULL AND (CAST(:statuses AS BIGINT) & 48 > 0) IS NOT FALSE
+         OR lane IS NOT NULL AND (CAST(:statuses AS BIGINT) & ~48 > 0) IS NOT FALSE)
     ORDER BY seq DESC OFFSET 0) AS newest
 WHERE seq % 1021 = 0 OR {FITS} ORDER BY seq DESC LIMIT :rows
 """  # noqa: S608 -- of constants

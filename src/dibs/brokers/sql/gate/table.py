@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED
+from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED, STALLED
 from dibs.model.keys import KEYS, Keys, read_keys
 
 #: A job's header with the keys, for `decode_keys`.
@@ -121,7 +121,7 @@ class GatedJob(msgspec.Struct, gc=False):
     @property
     def not_before(self) -> int:
         """The time that is added to `PARKED`."""
-        return max(0, min(self.due or 0, PARKED - 1))
+        return max(0, min(self.due or 0, STALLED - PARKED - 1))
 
 
 class WaitingRow(NamedTuple):
