@@ -11,7 +11,7 @@ from dibs.system.fifos import FifoWatch, poke
 from dibs.system.polling import Waker, poll_for
 from tests.support.waiting import TIMEOUT
 
-OWNER = "import pathlib; from dibs.system.fifos import open_fifo; open_fifo(pathlib.Path(sys.argv[1]))"
+OWNER = "import pathlib; from dibs.system.fifos import *; own = FifoWatch(pathlib.Path(sys.argv[1]))"
 #: More one-byte writes than a pipe holds.
 MANY = 70_000
 
@@ -57,7 +57,7 @@ def test_pokes_arrive_once(watch, tmp_path):
 
 def test_a_poke_of_a_full_abandoned_or_missing_fifo_is_dropped(watch, tmp_path):
     FifoWatch(tmp_path / "abandoned").close()
-    os.write(watch.fifo, bytes(MANY))
+    os.write(watch.keep_open()[0], bytes(MANY))
 
     for name in ("own", "abandoned", "missing"):
         poke(tmp_path / name, b"a")

@@ -1,19 +1,47 @@
-"""Files that only their owner can read, durable writes, and disk space."""
+"""Files that only their owner can read, durable writes, and disk space.
+
+`sync` returns when the data of a file from `open_for_sync` is on the disk. `read_at` and `write_at` keep the
+descriptor's position. `give_away` and `give_away_directory` keep root from owning what it creates.
+"""
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+import sys
 from pathlib import Path
 from typing import NamedTuple
 
-#: A flag for `os.open`: fail if the path is a symbolic link.
-NO_FOLLOW = os.O_NOFOLLOW
+if sys.platform == "win32":
+    from dibs.system.windows.files import give_away, give_away_directory, open_for_sync, read_at, sync, write_at
+else:
+    from dibs.system.posix.files import give_away, give_away_directory, open_for_sync, read_at, sync, write_at
 
-#: Return when a file's data is on the disk. SQLite makes the same choice: macOS has no fdatasync.
-sync = getattr(os, "fdatasync", os.fsync)
-#: Read and write at an offset, without moving the descriptor's position.
-read_at, write_at = os.pread, os.pwrite
+__all__ = [
+    "BINARY",
+    "HAS_MODES",
+    "HAS_WEAK_FSYNC",
+    "NO_FOLLOW",
+    "DiskSpace",
+    "allocate",
+    "create_private",
+    "disk_space",
+    "file_uri",
+    "give_away",
+    "give_away_directory",
+    "open_for_sync",
+    "read_at",
+    "sync",
+    "write_at",
+]
+
+#: A flag for `os.open`: fail if the path is a symbolic link. It does nothing on Windows.
+NO_FOLLOW: int = getattr(os, "O_NOFOLLOW", 0)
+#: A flag for `os.open`: do not translate line ends, as Windows would.
+BINARY: int = getattr(os, "O_BINARY", 0)
+#: Whether a file's mode and owner decide who can use it. On Windows, the access list of its directory does.
+HAS_MODES = sys.platform != "win32"
+#: Whether `fsync` leaves data in the drive's cache. `sync` never does.
+HAS_WEAK_FSYNC = sys.platform == "darwin"
 
 
 class DiskSpace(NamedTuple):
@@ -33,39 +61,25 @@ def create_private(path: Path) -> int:
     Raises:
         FileExistsError: the path exists, even as a link to nothing.
     """
-    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-
-
-def open_for_sync(path: Path | str) -> int:
-    """Open an existing file with the least access that `sync` needs."""
-    return os.open(path, os.O_RDONLY)
-
-
-def give_away(descriptor: int, like: Path) -> None:
-    """Give an open file to the owner of `like`, if this process runs as root."""
-    if os.geteuid() == 0:
-        owner = like.stat()
-        with suppress(PermissionError):  # in some containers, root lacks this capability
-            os.fchown(descriptor, owner.st_uid, owner.st_gid)
-
-
-def give_away_directory(path: Path, like: Path) -> None:
-    """Do as `give_away` for a directory. Raises `OSError` if the path is a link."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
-        give_away(descriptor, like)
-    finally:
-        os.close(descriptor)
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
 
 
 def allocate(descriptor: int, size: int) -> None:
-    """Reserve disk space for the first `size` bytes of a file. Does nothing on a system that cannot."""
-    if hasattr(os, "posix_fallocate"):
+    """Reserve disk space for the first `size` bytes of a file that has no holes."""
+    if sys.platform == "linux":
         os.posix_fallocate(descriptor, 0, size)
+    else:
+        while (end := os.fstat(descriptor).st_size) < size:
+            write_at(descriptor, bytes(min(size - end, 1 << 20)), end)
 
 
 def disk_space(path: Path) -> DiskSpace:
     """Measure the file system that holds `path`."""
+    if sys.platform == "win32":
+        import shutil  # noqa: PLC0415 -- slow to import
+
+        usage = shutil.disk_usage(path)
+        return DiskSpace(usage.total, usage.free, is_read_only=False, is_out_of_inodes=False)
     disk = os.statvfs(path)
     return DiskSpace(
         total_bytes=disk.f_blocks * disk.f_frsize,
@@ -73,3 +87,9 @@ def disk_space(path: Path) -> DiskSpace:
         is_read_only=bool(disk.f_flag & os.ST_RDONLY),
         is_out_of_inodes=bool(disk.f_files) and not disk.f_favail,  # Btrfs has no limit, and reports 0 for both
     )
+
+
+def file_uri(path: Path) -> str:
+    """Return the URI of an absolute path with an empty authority, which SQLite needs even for a network path."""
+    uri = path.as_uri()
+    return uri if uri.startswith("file:///") else uri.replace("file://", "file:////", 1)

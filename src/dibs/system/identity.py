@@ -3,15 +3,30 @@
 from __future__ import annotations
 
 import os
+import sys
 
 
 def host_name() -> str:
     """Return the same as `socket.gethostname`, without the cost of importing `socket`."""
+    if sys.platform == "win32":
+        import socket  # noqa: PLC0415
+
+        return socket.gethostname()
     return os.uname().nodename
 
 
 def boot_id() -> str:
     """Return a text that changes when the machine restarts, or "" if it is unknown."""
+    if sys.platform == "darwin":
+        import ctypes  # noqa: PLC0415 -- slow to import
+
+        text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
+        read = getattr(ctypes.CDLL(None), "sysctlbyname", None)
+        if read is not None:
+            read(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0))
+        return text.value.decode()
+    if sys.platform == "win32":
+        return ""
     try:
         with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123 -- pathlib takes 5 ms to import
             return file.read().strip()
@@ -20,7 +35,9 @@ def boot_id() -> str:
 
 
 def user_id() -> int:
-    """Return the user whose permissions this process has. Root is 0."""
+    """Return the user whose permissions this process has. Root is 0. On Windows, all users and owners are 0."""
+    if sys.platform == "win32":
+        return 0
     return os.geteuid()
 
 

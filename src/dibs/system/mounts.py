@@ -6,6 +6,8 @@ Source: proc(5), /proc/pid/mountinfo. Field 5 is the mount point, with octal esc
 from __future__ import annotations
 
 import re
+import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 _MOUNTS = Path("/proc/self/mountinfo")
@@ -19,22 +21,36 @@ def is_mount_point(path: Path) -> bool:
 
 def find_filesystem(directory: Path) -> str:
     """Return the type of the file system that holds `directory`, or "" if it is unknown."""
+    if sys.platform == "win32":
+        from dibs.system.windows.mounts import find_remote_filesystem  # noqa: PLC0415
+
+        return find_remote_filesystem(directory)
+    if sys.platform == "darwin":
+        import psutil  # noqa: PLC0415 -- slow to import
+
+        return _type_at(directory, ((each.mountpoint, each.fstype) for each in psutil.disk_partitions(all=True)))
     return filesystem_of(directory, _read_mounts())
 
 
 def filesystem_of(directory: Path, mountinfo: str) -> str:
-    """Do as `find_filesystem` with this mount table.
-
-    The longest mount point counts. Of two equal ones, the later one hides the earlier.
-    """
-    best, kind = -1, ""
+    """Do as `find_filesystem` with this mount table of Linux."""
+    mounts = []
     for line in mountinfo.splitlines():
         fields, _, tail = line.partition(" - ")
-        mount = Path(re.sub(r"\\(\d{3})", lambda match: chr(int(match[1], 8)), fields.split(" ")[4]))
+        point = re.sub(r"\\(\d{3})", lambda match: chr(int(match[1], 8)), fields.split(" ")[4])
+        mounts.append((point, tail.split(" ")[0]))
+    return _type_at(directory, mounts)
+
+
+def _type_at(directory: Path, mounts: Iterable[tuple[str, str]]) -> str:
+    """Return the type of the longest mount point above `directory`. A later one hides an equal earlier one."""
+    best, found = -1, ""
+    for point, kind in mounts:
+        mount = Path(point)
         if len(mount.parts) >= best and directory.is_relative_to(mount):
-            best, kind = len(mount.parts), tail.split(" ")[0]
-    return kind
+            best, found = len(mount.parts), kind
+    return found
 
 
 def _read_mounts() -> str:
-    return _MOUNTS.read_text(errors="replace") if _MOUNTS.exists() else ""
+    return _MOUNTS.read_text(errors="replace") if sys.platform == "linux" and _MOUNTS.exists() else ""

@@ -618,7 +618,7 @@ def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(
     broker = world.open()
     broker.send([message := job("a")])
     waits = broker._engine._open().waiting("")
-    (number,) = set(waits._descriptors)
+    number = waits._waker.fileno()
     reading, writing = os.pipe2(os.O_NONBLOCK)
 
     def close(*_: object, **__: object) -> int:

@@ -19,14 +19,14 @@ import msgspec
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
 from dibs.brokers.sqlite import migration
 from dibs.brokers.sqlite.errors import is_corrupt, translate
-from dibs.brokers.sqlite.filesystem import check_mount, explain_read_only, is_shared
+from dibs.brokers.sqlite.filesystem import check_mount, check_synced, explain_read_only, is_shared
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.locks import readers, writers
 from dibs.brokers.sqlite.path_checks import check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.facts import FileFacts, StoreFacts, WorkerRow
-from dibs.system.files import disk_space
+from dibs.system.files import HAS_MODES, disk_space, file_uri
 from dibs.system.mounts import find_filesystem
 from dibs.system.processes import is_stopped
 
@@ -77,6 +77,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
         check_place(path, may_create=False)
         if not is_allowed:
             check_mount(path)
+            check_synced(path)
         if cause := explain_read_only(path):
             raise StoreUnusable(cause)
         changes |= _surroundings(path, directory)  # before SQLite opens it, which creates -wal and -shm files
@@ -94,7 +95,7 @@ def look(path: Path, *, is_allowed: bool, is_deep: bool) -> StoreFacts:
 
 
 def _open(path: Path) -> sqlite3.Connection:
-    connection = sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None)
+    connection = sqlite3.connect(f"{file_uri(path)}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None)
     connection.execute("PRAGMA query_only = 1")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     return connection
@@ -117,7 +118,7 @@ def _file(path: Path) -> FileFacts:
     return FileFacts(
         path=str(path),
         owner=found.st_uid,
-        mode=found.st_mode & 0o7777,
+        mode=found.st_mode & (0o7777 if HAS_MODES else 0o700),
         is_usable=os.access(path, os.R_OK | os.W_OK),
     )
 

@@ -12,6 +12,8 @@ from pathlib import Path
 from dibs.errors import StoreUnusable
 from dibs.system.files import disk_space
 from dibs.system.mounts import find_filesystem, is_mount_point
+from dibs.system.synced_folders import find_sync_service
+from dibs.text.commands import url_setting
 
 #: Prefixes of the types of file system that another kernel may also write to.
 _SHARED = (
@@ -40,6 +42,11 @@ _SHARED = (
     "acfs",
     "fakeowner",
     "drvfs",
+    "afpfs",
+    "webdav",
+    "macfuse",
+    "osxfuse",
+    "AppleVirtIOFS",
 )
 #: The advice for the types that share a host's folder with a container or with WSL.
 _HOST_FOLDERS = {
@@ -52,12 +59,13 @@ _LOCAL_FUSE = {"fuseblk", "fusectl", "fuse.fuse-overlayfs"}
 
 
 def check_filesystem(path: Path) -> None:
-    """Raise if the database at `path` is on a network or shared-folder file system, or is mounted by itself.
+    """Raise if the database at `path` is in a network, shared or synchronised folder, or is mounted by itself.
 
     Raises:
         StoreUnusable: names the cause, and says what to do.
     """
     check_mount(path)
+    check_synced(path)
     kind = find_filesystem(path.parent)
     if is_shared(kind):
         raise StoreUnusable(
@@ -78,6 +86,20 @@ def check_mount(path: Path) -> None:
             f"{path} is mounted by itself. Its -wal file, which holds the newest jobs, is lost with this "
             "container, and a second container corrupts the database. Mount its directory instead, or add "
             "?unsafe_fs=1 if neither can happen."
+        )
+
+
+def check_synced(path: Path) -> None:
+    """Raise if a cloud service synchronises the folder of `path`, and so copies or replaces its files one by one.
+
+    Raises:
+        StoreUnusable: says what to do.
+    """
+    if service := find_sync_service(path.parent):
+        raise StoreUnusable(
+            f"{path.parent} is synchronised by {service}, which can corrupt a database that is in use. Name a file "
+            f"outside that folder in {url_setting()}, or add ?unsafe_fs=1 if the folder is excluded from "
+            "synchronisation."
         )
 
 

@@ -25,14 +25,14 @@ from dibs.brokers.sqlite import restores
 from dibs.brokers.sqlite.checkpoints import WAL_BYTES, wal_bytes
 from dibs.brokers.sqlite.notifier import MEMBERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.peer_monitor import PeerMonitor
-from dibs.brokers.sqlite.permissions import make_directory, open_file
+from dibs.brokers.sqlite.permissions import make_directory, make_file
 from dibs.brokers.sqlite.space import shrinking
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import BrokerBusy, BrokerError, StoreGone
 from dibs.model.message import now_ms
 from dibs.system.fifos import REPORTS_DEATHS, poke
 from dibs.system.identity import boot_id
-from dibs.system.locks import try_lock, unlock
+from dibs.system.locks import take_presence, unlock
 from dibs.text.commands import shell
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -99,7 +99,7 @@ class Membership:
 
     def keep_open(self) -> Sequence[int]:
         """Return the descriptors that show the worker as alive while any process has them open."""
-        return (self.lock, self._ring.fifo)
+        return (self.lock, *self._ring.keep_open())
 
     def timeout(self) -> float:
         """Return the seconds until `tend` must check all workers again."""
@@ -296,12 +296,11 @@ def examine(directory: Path, worker: Worker) -> Iterator[Liveness]:
     is_earlier = bool(worker.boot) and bool(boot_id()) and worker.boot != boot_id()
     unproven = Liveness.DEAD if is_earlier else Liveness.UNKNOWN
     try:
-        descriptor = os.open(lock_path(directory, worker.id), os.O_RDWR)
+        descriptor = take_presence(lock_path(directory, worker.id))
     except OSError:  # missing; another user's
         yield unproven
         return
-    if not try_lock(descriptor):
-        os.close(descriptor)
+    if descriptor is None:
         yield Liveness.ALIVE
         return
     try:
@@ -326,20 +325,19 @@ def snapshot_path(directory: Path, worker: int) -> Path:
 
 def _lock(path: Path) -> int | None:
     """Open or create a file and lock it. Return None if another process has the lock."""
-    descriptor = open_file(path)
-    if not try_lock(descriptor):
-        os.close(descriptor)
-        return None
-    return descriptor
+    make_file(path)
+    return take_presence(path)
 
 
 def _is_locked(path: Path) -> bool:
     """Tell whether a process holds this lock file."""
     try:
-        with path.open("rb") as file:
-            return not try_lock(file.fileno())
+        descriptor = take_presence(path)
     except OSError as error:
         return not isinstance(error, FileNotFoundError)
+    if descriptor is not None:
+        os.close(descriptor)
+    return descriptor is None
 
 
 def _remove_files(directory: Path, worker: int) -> None:

@@ -93,12 +93,13 @@ def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
     # Created first, with the database's own mode. SQLite accepts an empty file; its own is world-readable.
     descriptor = create_private(unfinished)
     try:
-        reader.execute(_COPY, (str(unfinished),))
-        os.fsync(descriptor)
-        unfinished.rename(copy)
+        try:
+            reader.execute(_COPY, (str(unfinished),))
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)  # Windows cannot rename or remove an open file
+        unfinished.replace(copy)
     except BaseException:
         with suppress(OSError):
             unfinished.unlink()
         raise
-    finally:
-        os.close(descriptor)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sqlite.errors import translated
-from dibs.brokers.sqlite.permissions import make_database
+from dibs.brokers.sqlite.permissions import make_file
 from dibs.errors import StoreUnusable
 from dibs.text.commands import url_setting
 
@@ -46,4 +46,4 @@ def check_place(path: Path, *, may_create: bool) -> None:
             f"There is no database {path}. Start a worker to create it, or set {url_setting()} to an existing file."
         )
     with translated(path):
-        make_database(Path(os.path.realpath(path)))
+        make_file(Path(os.path.realpath(path)))

@@ -6,7 +6,7 @@ executors also hold its FIFO open, so its death is reported when the last of the
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -36,8 +36,10 @@ class PeerMonitor:
         self._directory = directory
         self._path = fifo_path(directory, worker)
         self._watch = FifoWatch(self._path)
-        #: Open while the worker or one of its executors lives.
-        self.fifo = self._watch.fifo
+
+    def keep_open(self) -> Sequence[int]:
+        """Return the descriptors that must be open while the worker or one of its executors lives."""
+        return self._watch.keep_open()
 
     def fileno(self) -> int:
         """Return a descriptor that is readable when this worker is poked or a watched worker is gone."""

@@ -12,13 +12,13 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from dibs.system.files import create_private, give_away, give_away_directory
+from dibs.system.files import BINARY, create_private, give_away, give_away_directory
 from dibs.system.identity import user_id
 from dibs.text.commands import shell
 
 
-def make_database(path: Path) -> None:
-    """Create an empty database file, unless another process was first."""
+def make_file(path: Path) -> None:
+    """Create an empty file, unless another process was first."""
     with suppress(FileExistsError):
         # SQLite gives the -wal and -shm files the database's own mode and owner.
         descriptor = create_private(path)
@@ -56,11 +56,12 @@ def make_directory(path: Path, database: Path) -> None:
 
 def open_file(path: Path, *, flags: int = 0) -> int:
     """Open a file in the run directory for reading and writing. Create it if it is missing."""
+    flags |= os.O_RDWR | BINARY
     with suppress(FileNotFoundError):
-        return os.open(path, os.O_RDWR | flags)
+        return os.open(path, flags)
     try:
         descriptor = create_private(path)
     except FileExistsError:  # another process was first
-        return os.open(path, os.O_RDWR | flags)
+        return os.open(path, flags)
     give_away(descriptor, path.parent)
     return descriptor

@@ -7,12 +7,10 @@ one read of mapped memory. A wake-up is only a hint: a waiting process also chec
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Collection, Iterable
 from concurrent.futures import Future
-from contextlib import suppress
 from pathlib import Path
 
 from dibs.brokers.sql.watchers import FORGOTTEN, Watchers
@@ -23,9 +21,8 @@ from dibs.brokers.tables import queries
 from dibs.errors import BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
 from dibs.process.readable import is_readable
-from dibs.system.fifos import open_fifo, poke
-from dibs.system.locks import try_lock
-from dibs.system.polling import open_pipe
+from dibs.system.fifos import Fifo, claim_fifo, poke
+from dibs.system.polling import Waker
 
 #: The words on the board. A process without one is not woken, and checks more often.
 SLOTS = 256
@@ -79,15 +76,17 @@ class ResultWaiter:
         self._watchers = Watchers()
         self._mask = 0
         self._is_closed = False
-        self._descriptors: list[int] = []
         self._thread = threading.Thread(target=self._run, name="dibs-waiting", daemon=True)
         with store.read():
             self._connection = store.connect(synchronous="NORMAL")
             try:
-                self._slot, *self._descriptors = _take_slot(store.directory)
-                self._thread.start()
+                self._slot, self._waker = _take_slot(store.directory)
+                try:
+                    self._thread.start()
+                except BaseException:
+                    self.abandon()
+                    raise
             except BaseException:  # no descriptor or thread is available
-                self.abandon()
                 store.disconnect(self._connection)
                 raise
 
@@ -126,22 +125,19 @@ class ResultWaiter:
 
     def abandon(self) -> None:
         """Close the files. A forked child does nothing else, because the word and the slot are its parent's."""
-        for descriptor in set(self._descriptors):
-            os.close(descriptor)
+        self._waker.close()
 
     def _run(self) -> None:
         """Check the jobs after each wake-up, and periodically."""
-        reading = self._descriptors[0]
         while True:
             with self._lock:
                 if self._is_closed:
                     return
                 ids = self._watchers.ids()
             timeout = (_LOOK_OFTEN if self._slot is None else _LOOK_EVERY) if ids else None
-            is_woken = is_readable(reading, timeout)
+            is_woken = is_readable(self._waker, timeout)
             if is_woken:
-                with suppress(BlockingIOError):
-                    os.read(reading, 65536)
+                self._waker.clear()
             with self._lock:
                 ids = self._renew_mask()  # also before the check
             begun = time.monotonic()
@@ -188,8 +184,7 @@ class ResultWaiter:
     def _poke(self) -> None:
         """Wake the thread. The caller holds the lock, because a closed descriptor may be another file's."""
         if not self._is_closed:
-            with suppress(BlockingIOError):  # full: it wakes up anyway
-                os.write(self._descriptors[-1], b"s")
+            self._waker.wake()
 
 
 def fifo_path(directory: Path, slot: int) -> Path:
@@ -197,18 +192,13 @@ def fifo_path(directory: Path, slot: int) -> Path:
     return directory / f"waiting.{slot}"
 
 
-def _take_slot(directory: Path) -> tuple[int | None, int, int]:
-    """Lock the FIFO of the first free slot. Return the slot, and the descriptors for reading and writing.
-
-    If no slot is free, return None and a private pipe.
-    """
+def _take_slot(directory: Path) -> tuple[int | None, Fifo | Waker]:
+    """Return the first free slot with its FIFO. If no slot is free, return None and a private waker."""
     for slot in range(SLOTS):
         try:
-            descriptor = open_fifo(fifo_path(directory, slot))
+            fifo = claim_fifo(fifo_path(directory, slot))
         except PermissionError:  # another user's
             continue
-        if try_lock(descriptor):
-            return slot, descriptor, descriptor
-        os.close(descriptor)
-    reading, writing = open_pipe()
-    return None, reading, writing
+        if fifo is not None:
+            return slot, fifo
+    return None, Waker()

@@ -18,7 +18,7 @@ from dibs.brokers.sqlite.checkpoints import wal_bytes
 from dibs.brokers.sqlite.errors import DiskFull, full
 from dibs.brokers.sqlite.permissions import open_file
 from dibs.brokers.sqlite.room import LEAST_BYTES, Room
-from dibs.system.files import NO_FOLLOW, allocate, disk_space
+from dibs.system.files import NO_FOLLOW, allocate, disk_space, file_uri
 
 _LOG = logging.getLogger("dibs.sqlite")
 _T = TypeVar("_T")
@@ -82,7 +82,7 @@ class Space:
     def admit_aside(self, size: int) -> None:
         """Do as `admit` for a caller's own connection, which must not read before it has the write lock."""
         if self.is_due(size):
-            uri = f"{self._path.as_uri()}?mode=rw"
+            uri = f"{file_uri(self._path)}?mode=rw"
             with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True, timeout=0)) as connection:
                 if (room := self.measure(connection)) is not None:
                     self.admit(room, size)

@@ -35,6 +35,7 @@ from dibs.brokers.sqlite.transactions import begin, roll_back
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text.commands import url_setting
 
 _TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
@@ -266,13 +267,13 @@ class Store:
 
     def close(self) -> None:
         """Close all connections. The last one to close, of all processes, empties and removes the WAL."""
+        self._files.close()  # first: on Windows, the WAL's name may stay in use until this is closed
         if self._files.is_torn():
             _leave_open(self._connections)
         else:
             for connection in self._connections:
                 connection.close()
         self._connections.clear()
-        self._files.close()
         self.fair_lock.close()
         forking.unregister(self)
 
@@ -401,7 +402,7 @@ def check_path(path: Path, *, may_create: bool, is_checked: bool) -> None:
 def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", "NORMAL"]) -> sqlite3.Connection:
     """Open an existing database with the settings that all of dibs' connections have."""
     connection = sqlite3.connect(
-        f"{path.as_uri()}?mode=rw",
+        f"{file_uri(path)}?mode=rw",
         uri=True,
         timeout=timeout,
         isolation_level=None,
@@ -413,6 +414,8 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
     connection.text_factory = operator.methodcaller("decode", "utf-8", "backslashreplace")
     try:
         connection.execute(f"PRAGMA synchronous = {synchronous}")
+        if HAS_WEAK_FSYNC:
+            connection.execute("PRAGMA fullfsync = ON")  # also for checkpoints
         # See `checkpoints.py`: it makes them.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
@@ -474,10 +477,10 @@ def _spare(connections: Iterable[sqlite3.Connection], files: Files) -> None:
 
 def _let_go(connections: Iterable[sqlite3.Connection], files: Files, fair_lock: FairLock, pid: int) -> None:
     """Close the connections and files of a store that was garbage-collected."""
+    files.close()
     if pid == os.getpid() and not files.is_torn():
         for connection in connections:
             connection.close()
-    files.close()
     fair_lock.forget()
 
 
