@@ -68,6 +68,7 @@ DRIVERS = {
     "sqlalchemy": ("dibs.brokers.sqlite.savepoints",),
     **dict.fromkeys(("django", "django_tasks", "asgiref"), ("dibs.django",)),
     "psycopg": ("dibs.brokers.postgres",),
+    "psutil": ("dibs.system",),
     "pika": ("dibs.brokers.rabbitmq",),
     **dict.fromkeys(("starlette", "uvicorn", "jinja2", "markupsafe"), ("dibs.dashboard",)),
     # RabbitMQ's ledger is read through an index, which is an SQLite file. Its gate spools large jobs to one.
