@@ -26,6 +26,7 @@ FLOORS = {
     "dibs.ledger": 1,
     "dibs.brokers.tables": 1,
     "dibs.brokers.sql": 1,
+    "dibs.brokers.flows": 1,
     "dibs.brokers.contract": 1,
     "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,

@@ -14,6 +14,52 @@ from dibs.brokers.tables.connection import Connection
 
 SCHEMA_VERSION = 3
 
+#: The tables of `dibs.brokers.flows`.
+FLOW_ADDITIONS = {
+    "dibs_flows": """
+        CREATE TABLE dibs_flows (
+            flow       TEXT PRIMARY KEY,
+            namespace  TEXT NOT NULL,
+            steps      INTEGER NOT NULL,  -- counts of its members
+            unfinished INTEGER NOT NULL,
+            pending    INTEGER NOT NULL,
+            stalled    INTEGER NOT NULL,
+            changed    INTEGER NOT NULL
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_flows_over": "CREATE INDEX dibs_flows_over ON dibs_flows (changed) WHERE unfinished = 0 AND stalled = 0",
+    "dibs_steps": """
+        CREATE TABLE dibs_steps (               -- the members of flows
+            job              TEXT PRIMARY KEY,
+            flow             TEXT NOT NULL,
+            version          INTEGER NOT NULL,
+            state            TEXT NOT NULL,
+            task             TEXT NOT NULL,
+            queue            TEXT NOT NULL,     -- without the namespace
+            changed          INTEGER NOT NULL,
+            waits            INTEGER NOT NULL,  -- 1: its call has inputs
+            inputs           INTEGER NOT NULL,  -- counts of its inputs
+            awaited          INTEGER NOT NULL,
+            dead             INTEGER NOT NULL,
+            cancelled        INTEGER NOT NULL,
+            needed_dead      INTEGER NOT NULL,
+            needed_cancelled INTEGER NOT NULL,
+            cause            TEXT,              -- the dead letter that stalls it
+            detail           TEXT NOT NULL,     -- why it is dead, or why its result is not kept
+            result           BLOB               -- JSON
+        ) STRICT""",
+    "dibs_steps_of": "CREATE INDEX dibs_steps_of ON dibs_steps (flow)",
+    "dibs_inputs": """
+        CREATE TABLE dibs_inputs (
+            job          TEXT NOT NULL,
+            place        INTEGER NOT NULL,
+            input        TEXT NOT NULL,  -- the job that it waits for
+            must_succeed INTEGER NOT NULL,
+            needs_result INTEGER NOT NULL,
+            PRIMARY KEY (job, place)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_inputs_of": "CREATE INDEX dibs_inputs_of ON dibs_inputs (input)",
+}
+
 #: The statement that creates each table, index or `table.column`. Missing ones are run, in order, on opening a file.
 ADDITIONS = {
     "dibs_tags": """
@@ -71,6 +117,7 @@ ADDITIONS = {
     "dibs_schedules_rewind": "CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind)",
     "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
     "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
+    **FLOW_ADDITIONS,
 }
 
 _MISSING = """

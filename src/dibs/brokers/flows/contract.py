@@ -1,0 +1,98 @@
+"""What a broker tells about flows, as `Broker.flows`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+
+from dibs.ledger.job_info import Status
+
+#: The most jobs that `Neighbours` lists.
+MOST_LISTED = 20
+#: The most causes that `FlowSummary` lists.
+MOST_CAUSES = 5
+
+
+class LinkedJob(msgspec.Struct, frozen=True):
+    """A member of a flow. Its status is "ready" from its release to its end; the ledger knows whether it runs."""
+
+    id: str
+    task: str
+    status: Status
+
+
+class Count(msgspec.Struct, frozen=True):
+    """The number of jobs with one task and status."""
+
+    task: str
+    status: Status
+    jobs: int
+
+
+class Neighbours(msgspec.Struct, frozen=True):
+    """The jobs that one job waits for, or that wait for it."""
+
+    #: Of all of them, sorted by task and status.
+    counts: list[Count] = []
+    #: At most `MOST_LISTED`: the dead ones, then the cancelled, the unfinished and the done ones.
+    first: list[LinkedJob] = []
+
+    @property
+    def total(self) -> int:
+        """The number of jobs."""
+        return sum(count.jobs for count in self.counts)
+
+
+class Cause(msgspec.Struct, frozen=True):
+    """The dead letter because of which a job is stalled."""
+
+    id: str
+    task: str
+    #: The reason and a short error, as in "failed: KeyError: 'a'".
+    detail: str
+
+    @property
+    def error(self) -> str:
+        """The error of a job that is stalled by this letter."""
+        return f"It depends on job {self.id} ({self.task}), which is dead: {self.detail}"
+
+
+class Links(msgspec.Struct, frozen=True, kw_only=True):
+    """The place of a job in its flow."""
+
+    flow: str
+    waits_for: Neighbours = Neighbours()
+    needed_by: Neighbours = Neighbours()
+    #: None unless the job is stalled.
+    cause: Cause | None = None
+
+
+class FlowSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The flows of a namespace."""
+
+    #: The flows that have a job which has not ended, and the number of such jobs.
+    unfinished_flows: int = 0
+    unfinished_jobs: int = 0
+    #: Those of the unfinished jobs that wait for inputs.
+    pending_jobs: int = 0
+    #: The flows that have a stalled job, and the number of such jobs.
+    stalled_flows: int = 0
+    stalled_jobs: int = 0
+    #: At most `MOST_CAUSES`, from different flows.
+    causes: list[Cause] = []
+    #: RabbitMQ only: the messages in the log that no owner has read, and whether an owner reads it.
+    unread: int = 0
+    has_reader: bool = True
+
+
+class Flows(Protocol):
+    """Thread-safe. On RabbitMQ the gate's owner answers, and a `BrokerError` says so if there is none."""
+
+    def links(self, job_id: str) -> Links | None:
+        """Return the job's inputs and dependents. None if it is in no flow, or its finished flow is forgotten."""
+        ...
+
+    def summary(self) -> FlowSummary:
+        """Count the flows that have not finished."""
+        ...

@@ -1,0 +1,108 @@
+"""Reads the tables of flows. A function with several statements needs one snapshot or a lock on the flow."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection, Iterable
+from heapq import nsmallest
+
+from dibs.brokers.flows import statements
+from dibs.brokers.flows.contract import (
+    MOST_CAUSES,
+    MOST_LISTED,
+    Cause,
+    Count,
+    FlowSummary,
+    LinkedJob,
+    Links,
+    Neighbours,
+)
+from dibs.brokers.flows.rules import SEEN, State, Step, status_of
+from dibs.brokers.tables.connection import Connection
+from dibs.model.flows import MOST_BYTES, InputEnd
+
+_URGENCY = {"dead": 0, "cancelled": 1, "pending": 2, "ready": 2, "done": 3}
+_TOO_LARGE = f"The results that the job needs have over {MOST_BYTES} bytes together."
+
+
+def listed(ids: Iterable[str]) -> str:
+    """Return ids as the parameter of a statement."""
+    return json.dumps(list(ids), separators=(",", ":"))
+
+
+def steps(connection: Connection, jobs: Collection[str]) -> dict[str, Step]:
+    """Return the steps of those jobs that have one."""
+    if not jobs:
+        return {}
+    return {row[0]: Step(*row) for row in connection.execute(statements.STEPS, (listed(jobs),))}
+
+
+def causes(connection: Connection, letters: Collection[str]) -> dict[str, Cause]:
+    """Describe the dead letters that `Step.cause` names."""
+    if not letters:
+        return {}
+    found = {row[0]: Cause(*row) for row in connection.execute(statements.DETAILS, (listed(letters),))}
+    return {job: found.get(job) or Cause(job, "", "") for job in letters}
+
+
+def ends_of(connection: Connection, jobs: Collection[str]) -> dict[str, list[InputEnd]]:
+    """Return what `release` needs for each of these ready jobs. Results beyond its limit are not read."""
+    ends: dict[str, list[InputEnd]] = {job: [] for job in jobs}
+    rows = connection.execute(statements.NEEDED_ENDS, (listed(jobs),)).fetchall() if jobs else []
+    sizes = dict.fromkeys(jobs, 0)
+    large: list[tuple[str, str]] = []
+    stalling = causes(connection, {row[3] for row in rows if row[3]})
+    for job, name, state, cause, detail, size, result in rows:
+        if size and result is None and sizes[job] <= MOST_BYTES:
+            large.append((job, name))
+        elif size and result is None:
+            ends[job].append(InputEnd(name, "done", None, _TOO_LARGE))
+        elif state in SEEN:
+            ends[job].append(InputEnd(name, SEEN[state], result, _explain(stalling[cause]) if cause else detail))
+        sizes[job] += size or 0
+    if large:
+        found = connection.execute(statements.ENDS, (listed({name for _, name in large}),))
+        results = {name: result for name, _, result in found}
+        for job, name in large:
+            ends[job].append(InputEnd(name, "done", results[name]))
+    return ends
+
+
+def _explain(cause: Cause) -> str:
+    return f"dependency: {cause.error}"
+
+
+def links(connection: Connection, job: str) -> Links | None:
+    """See `Flows.links`."""
+    if (step := steps(connection, [job]).get(job)) is None:
+        return None
+    return Links(
+        flow=step.flow,
+        waits_for=_neighbours(connection.execute(statements.WAITS_FOR, (job,)).fetchall()),
+        needed_by=_neighbours(connection.execute(statements.NEEDED_BY, (job,)).fetchall()),
+        cause=causes(connection, [step.cause])[step.cause] if step.cause else None,
+    )
+
+
+def _neighbours(rows: list[tuple[str, str, State]]) -> Neighbours:
+    jobs = [LinkedJob(job, task, status_of(state)) for job, task, state in rows]
+    counts = Counter((job.task, job.status) for job in jobs)
+    return Neighbours(
+        [Count(task, status, number) for (task, status), number in sorted(counts.items())],
+        nsmallest(MOST_LISTED, jobs, key=lambda job: _URGENCY[job.status]),
+    )
+
+
+def summary(connection: Connection, prefix: str) -> FlowSummary:
+    """See `Flows.summary`."""
+    flows, jobs, pending, stalled_flows, stalled = connection.execute(statements.SUMMARY, (prefix,)).fetchone()
+    letters = connection.execute(statements.SOME_CAUSES, (prefix, MOST_CAUSES)).fetchall() if stalled else []
+    return FlowSummary(
+        unfinished_flows=flows,
+        unfinished_jobs=jobs,
+        pending_jobs=pending,
+        stalled_flows=stalled_flows,
+        stalled_jobs=stalled,
+        causes=list(causes(connection, [job for (job,) in letters if job]).values()),
+    )

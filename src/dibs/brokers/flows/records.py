@@ -1,0 +1,121 @@
+"""Records, which are the only changes of a flow, and their encoding. No I/O.
+
+    table.apply(records.enqueued(messages, now))
+    table.apply([records.ended(message, "done", now, result=b"7")])
+
+A record states a member's whole state at a version. `done` wins over all others, and otherwise the highest version
+does, so duplicates and the order of records do not matter. A broker whose transactions order the changes needs no
+versions, and uses `following`.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterable, Sequence
+from typing import Literal
+
+import msgspec
+
+from dibs.model.flows import FIRST_VERSION, Membership, inputs_of, membership_of
+from dibs.model.message import Message
+
+End = Literal["done", "dead", "cancelled"]
+
+
+# New fields go to the end and have a default: an older version ignores them.
+class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """The state of one member."""
+
+    job: str
+    flow: str
+    #: None: the next after the stored one. The record is then ignored if the job is unknown, unless it fans out.
+    version: int | None
+    #: The inputs decide what becomes of a "pending" job. A "ready" job has its arguments.
+    state: Literal["pending", "ready", "done", "dead", "cancelled"]
+    #: In ms since 1970.
+    at: int
+    #: The result of a done job, or the `call` of one that has not ended. None if it is not kept.
+    data: bytes | None = None
+    #: See `InputEnd.detail`.
+    detail: str = ""
+    #: Empty keeps the stored one. The queue is without the namespace.
+    task: str = ""
+    queue: str = ""
+    #: The fields of each `Input`. Empty keeps the stored ones.
+    inputs: tuple[tuple[str, bool, bool], ...] = ()
+    #: Of a fan-out. They count only if this record does, so the first of two runs wins.
+    children: tuple[Record, ...] = ()
+
+
+_RECORDS = msgspec.msgpack.Decoder(list[Record])
+_CALL = msgspec.msgpack.Decoder(Message)
+
+
+def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) -> list[Record]:
+    """Return the records of members that will run, each at the version in its header. Other messages have none.
+
+    These are new members, or retried and replayed ones whose version was raised.
+
+    Args:
+        messages: in any order.
+        at: the present time, in ms since 1970.
+        with_calls: the records carry the messages, because the broker stores them nowhere else. See `read_call`.
+    """
+    found = ((message, membership_of(message.headers)) for message in messages)
+    return [_open(message, member, at, with_calls) for message, member in found if member is not None]
+
+
+def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_calls: bool = False) -> Record:
+    """Return the record of a `FannedOut`. Without `with_calls`, it follows the stored version."""
+    record = _open(message, _member(message), at, with_calls)
+    new = tuple(enqueued(children, at, with_calls=with_calls))
+    return msgspec.structs.replace(record, version=record.version if with_calls else None, children=new)
+
+
+def ended(message: Message, state: End, at: int, *, result: bytes | None = None, detail: str = "") -> Record:
+    """Return the record of the end of this version of a member. Pass nothing of a private job."""
+    member = _member(message)
+    return Record(
+        message.id, member.flow, member.version + 1, state, at, result, detail, message.task or "", message.queue
+    )
+
+
+def following(
+    job: str, state: End | Literal["ready"], at: int, *, result: bytes | None = None, detail: str = ""
+) -> Record:
+    """Return the record of an end, or with "ready" of a replay, that follows the stored version."""
+    return Record(job, "", None, state, at, result, detail)
+
+
+def read_call(data: bytes) -> Message:
+    """Return the message that a record carries. Raise `ValueError` if it is invalid."""
+    try:
+        return _CALL.decode(data)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"invalid call: {error}") from error
+
+
+def encode(records: Sequence[Record]) -> bytes:
+    """Return records as the body of one message."""
+    return zlib.compress(msgspec.msgpack.encode(records), 1)
+
+
+def decode(body: bytes) -> list[Record]:
+    """Undo `encode`. Raise `ValueError` if the body is invalid."""
+    try:
+        return _RECORDS.decode(zlib.decompress(body))
+    except (zlib.error, msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(f"invalid records: {error}") from error
+
+
+def _member(message: Message) -> Membership:
+    return membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
+
+
+def _open(message: Message, member: Membership, at: int, with_calls: bool) -> Record:
+    inputs = tuple((each.job, each.must_succeed, each.needs_result) for each in inputs_of(message))
+    call = msgspec.msgpack.encode(message) if with_calls else None
+    state: Literal["pending", "ready"] = "pending" if inputs else "ready"
+    return Record(
+        message.id, member.flow, member.version, state, at, call, "", message.task or "", message.queue, inputs
+    )

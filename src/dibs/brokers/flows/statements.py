@@ -1,0 +1,109 @@
+"""The statements on the tables of flows, which SQLite and PostgreSQL both run. A list of ids is JSON.
+
+They have only lookups by key, so the cost of a member does not depend on the size of its flow.
+"""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+from dibs.brokers.flows.rules import Step
+from dibs.brokers.tables.schema import insert_into
+
+IDS = "IN (SELECT value FROM json_each(?))"
+STEP_COLUMNS = Step.__struct_fields__
+STEP = ", ".join(STEP_COLUMNS)
+#: The condition of dibs_steps_waiting, which SQLite must find in a statement word for word.
+_WAITING = "state IN ('pending', 'ready', 'stalled')"
+#: The condition of dibs_flows_over.
+_OVER = "unfinished = 0 AND stalled = 0"
+_OF_INPUT = "FROM dibs_steps AS step WHERE step.job = edge.input"
+
+#: A condition for other statements: the job with the id `{}` belongs to a flow that can still advance.
+IS_IN_UNFINISHED_FLOW = """coalesce((
+    SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = {})), 0) > 0"""
+
+# Served by the primary keys.
+STEPS = f"SELECT {STEP} FROM dibs_steps WHERE job {IDS}"
+PAGE = f"SELECT {STEP} FROM dibs_steps WHERE job > ? ORDER BY job LIMIT ?"
+ENDS = f"SELECT job, detail, result FROM dibs_steps WHERE job {IDS}"
+DETAILS = f"SELECT job, task, detail FROM dibs_steps WHERE job {IDS}"
+CALLS = f"SELECT job, call FROM dibs_step_calls WHERE job {IDS}"
+INPUTS = f"SELECT job, input, must_succeed, needs_result FROM dibs_inputs WHERE job {IDS} ORDER BY job, place"
+# Only small results: the caller decides how many large ones fit.
+NEEDED_ENDS = f"""
+SELECT edge.job, input, state, cause, detail, length(result), CASE WHEN length(result) <= 1024 THEN result END
+FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+WHERE edge.job {IDS} AND needs_result = 1 AND step.job = edge.input
+"""
+FIRST_CAUSES = f"""
+SELECT job, (
+    SELECT (SELECT coalesce(cause, step.job) {_OF_INPUT}) FROM dibs_inputs AS edge
+    WHERE edge.job = stalled.job AND must_succeed = 1 AND (SELECT state {_OF_INPUT}) IN ('dead', 'stalled')
+    ORDER BY place LIMIT 1)
+FROM dibs_steps AS stalled WHERE job {IDS}
+"""
+UNFINISHED_INPUTS = f"""
+WITH RECURSIVE above (id) AS (
+    SELECT job FROM dibs_steps WHERE job {IDS} AND state IN ('pending', 'stalled')
+    UNION
+    SELECT input FROM above CROSS JOIN dibs_inputs AS edge
+    WHERE edge.job = above.id AND (SELECT state {_OF_INPUT}) IN ('pending', 'ready', 'released', 'stalled')
+)
+SELECT id FROM above
+"""
+WAITS_FOR = """
+SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+WHERE edge.job = ? AND step.job = edge.input ORDER BY place
+"""
+
+# Served by dibs_inputs_of.
+DEPENDENTS = f"SELECT input, job, must_succeed FROM dibs_inputs WHERE input {IDS}"
+NEEDED_BY = """
+SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+WHERE edge.input = ? AND step.job = edge.job ORDER BY edge.job
+"""
+
+# Served by dibs_steps_waiting. Only RabbitMQ's owner leaves jobs ready.
+READY = f"SELECT {STEP} FROM dibs_steps WHERE state = 'ready' AND {_WAITING} AND queue = ? ORDER BY rowid LIMIT ?"
+WAITING = f"SELECT {STEP} FROM dibs_steps WHERE state = ? AND {_WAITING} AND queue = ? LIMIT ?"
+COUNT_WAITING = f"SELECT state, queue, count(*) FROM dibs_steps WHERE {_WAITING} GROUP BY state, queue"
+
+# Served by dibs_flows_over and dibs_steps_of.
+FINISHED = f"SELECT flow FROM dibs_flows WHERE {_OVER} AND changed <= ? ORDER BY changed LIMIT ?"
+MEMBERS = f"SELECT job, flow FROM dibs_steps WHERE flow {IDS} ORDER BY flow LIMIT ?"
+# They read all flows.
+SUMMARY = """
+SELECT count(CASE WHEN unfinished > 0 THEN 1 END), coalesce(sum(unfinished), 0), coalesce(sum(pending), 0),
+       count(CASE WHEN stalled > 0 THEN 1 END), coalesce(sum(stalled), 0)
+FROM dibs_flows WHERE namespace = ?
+"""
+SOME_CAUSES = """
+SELECT (SELECT cause FROM dibs_steps AS step WHERE step.flow = known.flow AND cause IS NOT NULL LIMIT 1)
+FROM dibs_flows AS known WHERE namespace = ? AND stalled > 0 ORDER BY flow LIMIT ?
+"""
+COUNT_STEPS = "SELECT coalesce(sum(steps), 0) FROM dibs_flows"
+
+# These run once for each row.
+ADD_STEP = insert_into("dibs_steps", (*STEP_COLUMNS, "detail", "result"))
+_SET = ", ".join(f"{name} = ?{number}" for number, name in enumerate(STEP_COLUMNS, 1) if name not in {"job", "flow"})
+SET_STEP = f"UPDATE dibs_steps SET {_SET} WHERE job = ?1"
+SET_END = f"""
+UPDATE dibs_steps SET {_SET}, detail = ?{len(STEP_COLUMNS) + 1}, result = ?{len(STEP_COLUMNS) + 2} WHERE job = ?1
+"""
+ADD_INPUT = insert_into("dibs_inputs", ("job", "place", "input", "must_succeed", "needs_result"))
+ADD_CALL = insert_into("dibs_step_calls", ("job", "call"))
+COUNT_FLOW = """
+INSERT INTO dibs_flows AS known (flow, namespace, steps, unfinished, pending, stalled, changed)
+VALUES (?, ?, ?, ?, ?, ?, ?)
+ON CONFLICT (flow) DO UPDATE SET
+    steps = known.steps + excluded.steps, unfinished = known.unfinished + excluded.unfinished,
+    pending = known.pending + excluded.pending, stalled = known.stalled + excluded.stalled,
+    changed = CASE WHEN excluded.changed > known.changed THEN excluded.changed ELSE known.changed END
+"""
+
+RELEASE = f"UPDATE dibs_steps SET state = 'released' WHERE job {IDS}"
+DELETE_STEPS = f"DELETE FROM dibs_steps WHERE job {IDS}"
+DELETE_CALLS = f"DELETE FROM dibs_step_calls WHERE job {IDS}"
+DELETE_INPUTS = f"DELETE FROM dibs_inputs WHERE job {IDS}"
+DELETE_DEPENDENTS = f"DELETE FROM dibs_inputs WHERE input {IDS}"
+DELETE_EMPTY_FLOWS = f"DELETE FROM dibs_flows WHERE flow {IDS} AND steps = 0"

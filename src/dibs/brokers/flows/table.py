@@ -1,0 +1,179 @@
+"""The tables of flows in a database. A SQL broker keeps them beside its jobs, RabbitMQ's owner in a private one.
+
+    table = FlowTable(connection)
+    effects = table.apply(records.enqueued(messages, now))
+    ends = table.ends_of([step.job for step in effects.ready if step.waits])
+
+It begins no transaction and takes no lock: writers of one flow must take turns.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from typing import Literal
+
+from dibs.brokers.flows import reading, statements
+from dibs.brokers.flows.contract import Cause, FlowSummary, Links
+from dibs.brokers.flows.reading import listed
+from dibs.brokers.flows.records import Record, read_call
+from dibs.brokers.flows.rules import SEEN, Step
+from dibs.brokers.flows.update import Effects, Update
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.schema import FLOW_ADDITIONS
+from dibs.model.flows import InputEnd
+from dibs.model.message import Message
+
+Waiting = Literal["pending", "ready", "stalled"]
+
+# A call is apart from its step, because SQLite rewrites a whole row for each change of a count.
+_CALLS = "CREATE TABLE dibs_step_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL) STRICT"
+_STEPS_WAITING = """
+CREATE INDEX dibs_steps_waiting ON dibs_steps (state, queue) WHERE state IN ('pending', 'ready', 'stalled')"""
+
+
+class FlowTable:
+    """The flows of a broker that stores the jobs itself. A job that becomes ready is released at once.
+
+    Args:
+        connection: to a database with the tables.
+        prefix: the namespace of new flows and of `summary`, with its dot, or "".
+    """
+
+    _holds_calls = False
+
+    def __init__(self, connection: Connection, prefix: str = "") -> None:
+        self._connection = connection
+        self._prefix = prefix
+
+    def apply(self, records: Sequence[Record]) -> Effects:
+        """Apply records in order, and return what the broker must do."""
+        return Update(self._connection, self._prefix, holds_calls=self._holds_calls).run(records)
+
+    def ends_of(self, jobs: Collection[str]) -> dict[str, list[InputEnd]]:
+        """Return the ends that `release` needs for each of these jobs. Call it before the next `apply`."""
+        return reading.ends_of(self._connection, jobs)
+
+    def steps(self, jobs: Collection[str]) -> dict[str, Step]:
+        """Return the steps of those jobs that have one."""
+        return reading.steps(self._connection, jobs)
+
+    def causes(self, letters: Collection[str]) -> dict[str, Cause]:
+        """Describe the dead letters that `Step.cause` names."""
+        return reading.causes(self._connection, letters)
+
+    def unfinished_inputs(self, jobs: Collection[str]) -> list[str]:
+        """Return the other jobs that a cancel of these reaches: unfinished or stalled inputs, direct or not."""
+        given = set(jobs)
+        found = self._connection.execute(statements.UNFINISHED_INPUTS, (listed(given),))
+        return [job for (job,) in found if job not in given]
+
+    def page(self, after: str, most: int) -> list[Step]:
+        """Return at most `most` steps of any state and namespace, in the order of their ids. "" is before all."""
+        return [Step(*row) for row in self._connection.execute(statements.PAGE, (after, most))]
+
+    def links(self, job_id: str) -> Links | None:
+        """See `Flows.links`."""
+        return reading.links(self._connection, job_id)
+
+    def summary(self) -> FlowSummary:
+        """See `Flows.summary`."""
+        return reading.summary(self._connection, self._prefix)
+
+    def finished(self, before: int, most: int) -> list[str]:
+        """Return at most `most` flows without an unfinished or stalled job since `before`, oldest first."""
+        return [flow for (flow,) in self._connection.execute(statements.FINISHED, (before, most))]
+
+    def forget(self, flows: Collection[str], most: int) -> int:
+        """Delete at most `most` steps of these finished flows, and return their number.
+
+        A step goes with its edges. If a replay revives the flow in between, no count misses a change.
+        """
+        if not flows:
+            return 0
+        members = self._connection.execute(statements.MEMBERS, (listed(flows), most)).fetchall()
+        jobs = (listed(job for job, _ in members),)
+        for statement in (statements.DELETE_DEPENDENTS, statements.DELETE_INPUTS, statements.DELETE_STEPS):
+            self._connection.execute(statement, jobs)
+        if self._holds_calls:
+            self._connection.execute(statements.DELETE_CALLS, jobs)
+        counts = Counter(flow for _, flow in members)
+        rows = [(flow, self._prefix, -count, 0, 0, 0, 0) for flow, count in counts.items()]
+        self._connection.executemany(statements.COUNT_FLOW, rows)
+        self._connection.execute(statements.DELETE_EMPTY_FLOWS, (listed(flows),))
+        return len(members)
+
+
+class HoldingFlowTable(FlowTable):
+    """The flows of a broker that stores the members nowhere else. Its records carry their calls.
+
+    A job stays ready until `take_ready` releases it.
+
+    Args:
+        connection: to an empty SQLite database, in which the tables are created.
+    """
+
+    _holds_calls = True
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection)
+        for statement in (*FLOW_ADDITIONS.values(), _CALLS, _STEPS_WAITING):
+            connection.execute(statement)
+
+    def take_ready(self, queue: str, most: int) -> list[Step]:
+        """Release at most `most` ready jobs of a queue, oldest first. Then their inputs no longer change them."""
+        steps = [Step(*row) for row in self._connection.execute(statements.READY, (queue, most))]
+        self._connection.execute(statements.RELEASE, (listed(step.job for step in steps),))
+        for step in steps:
+            step.state = "released"
+        return steps
+
+    def calls(self, jobs: Collection[str]) -> dict[str, Message]:
+        """Return the messages of those jobs that no record has ended. Raise `ValueError` if one is invalid."""
+        return {job: read_call(call) for job, call in self._connection.execute(statements.CALLS, (listed(jobs),))}
+
+    def waiting(self, queue: str, state: Waiting, most: int) -> list[Step]:
+        """Return at most `most` jobs of a queue that are not released."""
+        return [Step(*row) for row in self._connection.execute(statements.WAITING, (state, queue, most))]
+
+    def count_waiting(self) -> dict[tuple[Waiting, str], int]:
+        """Count the jobs that are not released, by state and queue. It reads an index entry for each."""
+        return {(state, queue): count for state, queue, count in self._connection.execute(statements.COUNT_WAITING)}
+
+    def count_steps(self) -> int:
+        """Return the number of steps in all states."""
+        count: int = self._connection.execute(statements.COUNT_STEPS).fetchone()[0]
+        return count
+
+    def dump(self, most: int) -> Iterator[list[Record]]:
+        """Yield pages of records from which `apply` builds these tables again, with released jobs as ready ones.
+
+        Records may be applied between two pages. The dump and those records together then give the same tables.
+        """
+        steps = self.page("", most)
+        while steps:
+            yield self._to_records(steps)
+            steps = self.page(steps[-1].job, most)
+
+    def _to_records(self, steps: Sequence[Step]) -> list[Record]:
+        execute, jobs = self._connection.execute, (listed(step.job for step in steps),)
+        calls = dict(execute(statements.CALLS, jobs).fetchall())
+        ends = {job: (result, detail) for job, detail, result in execute(statements.ENDS, jobs)}
+        inputs: dict[str, list[tuple[str, bool, bool]]] = defaultdict(list)
+        for job, name, must_succeed, needs_result in execute(statements.INPUTS, jobs):
+            inputs[job].append((name, bool(must_succeed), bool(needs_result)))
+        records = []
+        for step in steps:
+            own, (result, detail) = tuple(inputs.get(step.job, ())), ends[step.job]
+            state = _recorded_state(step, has_all_inputs=len(own) == step.inputs)
+            data = result if state in SEEN else calls.get(step.job)
+            head = step.job, step.flow, step.version, state, step.changed
+            records.append(Record(*head, data, detail, step.task, step.queue, own))
+        return records
+
+
+def _recorded_state(step: Step, *, has_all_inputs: bool) -> Literal["pending", "ready", "done", "dead", "cancelled"]:
+    if not step.waits:
+        return SEEN.get(step.state, "ready")
+    # Only a skipped job can lose inputs to `forget`. Without them it would be ready.
+    return "pending" if has_all_inputs else "cancelled"
