@@ -40,7 +40,7 @@ from dibs.errors import (
     UsageError,
 )
 from dibs.header import Header
-from dibs.job import Job, Prepared
+from dibs.job import Ended, Job, Prepared
 from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
@@ -93,6 +93,7 @@ __all__ = [
     "Dibs",
     "DibsError",
     "Done",
+    "Ended",
     "Every",
     "FannedOut",
     "HandoverUncertain",

@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker
@@ -26,7 +27,7 @@ from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
 from dibs.functions.origins import Origins
 from dibs.header import Header
-from dibs.job import Job, Prepared, messages_of
+from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec, limits
@@ -47,9 +48,10 @@ from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
+    from dibs.client.flows import Batch
     from dibs.embedded.worker import EmbeddedWorker
     from dibs.execution.runner import Runner
-    from dibs.outcome import Outcome
+    from dibs.outcome import FannedOut, Outcome
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -190,6 +192,7 @@ class Dibs:
                 unique=unique,
                 limit=limit,
                 enqueue=self._enqueue,
+                enqueue_many=self.enqueue_many,
             )
             if schedule is not None and task.name not in self._tasks:
                 self.schedules._declare_task(task, schedule)  # noqa: SLF001
@@ -363,14 +366,25 @@ class Dibs:
     def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue many calls in one batch. SQLite and PostgreSQL store all of them or none.
 
+        The calls that they wait for are enqueued too, each once. Every broker stores a flow whole or not at all.
+
         Args:
-            prepared: results of `task.prepare(...)`, of any tasks.
+            prepared: results of `task.prepare(...)`, of any tasks. The result has a job for each of them.
 
         Raises:
             UsageError: an item is not a prepared call.
             BrokerError: no job was stored. After `HandoverUncertain` some may be stored.
         """
-        return self._enqueue(messages_of(prepared))
+        calls, has_flows = check_calls(prepared)
+        if has_flows:
+            batch = _batch_of(calls)
+            jobs = Job.of(batch.send(self._with_headers, self._send), self, is_ours=True)
+            batch.mark_stored()
+            return jobs
+        jobs = self._enqueue([call.message for call in calls])
+        for call in calls:
+            force_setattr(call, "_stored_in", call.message.id)
+        return jobs
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
@@ -390,9 +404,12 @@ class Dibs:
             JobExists: an id is taken. Nothing was stored, and the transaction is unchanged.
         """
         broker = self._connection.broker  # which declares nothing: that would wait for the caller's own write lock
-        messages = self._with_headers(messages_of(prepared))
-        self._check(messages)
-        messages = self._pass_on(messages, functools.partial(broker.send_in, connection))
+        send = functools.partial(self._check_and_pass_on, functools.partial(broker.send_in, connection))
+        calls, has_flows = check_calls(prepared)
+        if has_flows:
+            messages: Sequence[Message] = _batch_of(calls).send(self._with_headers, send)
+        else:
+            messages = send(self._with_headers([call.message for call in calls]))
         return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
 
     async def aenqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
@@ -647,6 +664,21 @@ class Dibs:
             return self._pass_on(messages, self.broker.send)
         return messages
 
+    def _check_and_pass_on(self, send: Send, messages: Sequence[Message]) -> Sequence[Message]:
+        self._check(messages)
+        return self._pass_on(messages, send)
+
+    def _fan_out(self, message: Message, result: Any) -> FannedOut:
+        """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
+        from dibs.client.flows import fan_out  # noqa: PLC0415 -- only flows need it
+
+        def capture(messages: Sequence[Message]) -> Sequence[Message]:
+            children: list[Message] = []
+            self._check_and_pass_on(children.extend, messages)
+            return children
+
+        return fan_out(message, result, self._with_headers, capture)
+
     def _check(self, messages: Sequence[Message]) -> None:
         if (notify := IMPORT_WARNING.get()) is not None:
             notify()
@@ -700,6 +732,7 @@ class Dibs:
             self._tasks,
             self._listeners,
             self._hooks,
+            fan_out=self._fan_out,
             find_task=self._find_task,
             default_policy=self._default_policy,
             unknown_task_limit=self.unknown_task_limit,
@@ -715,7 +748,14 @@ class Dibs:
         same_queue: bool,
     ) -> AnyTask:
         task = make_task(
-            function, name, options=options, policy=policy, tags=(), namespace=self.namespace, enqueue=self._enqueue
+            function,
+            name,
+            options=options,
+            policy=policy,
+            tags=(),
+            namespace=self.namespace,
+            enqueue=self._enqueue,
+            enqueue_many=self.enqueue_many,
         )
         task.signature.expect_one(DeadJob)
         self._register(task, is_named=name is not None)
@@ -745,3 +785,9 @@ class Dibs:
         check_hook(hook, argument=argument)
         self._origins.record()
         return hook
+
+
+def _batch_of(calls: Sequence[Prepared[Any]]) -> Batch:
+    from dibs.client.flows import Batch  # noqa: PLC0415 -- only flows need it
+
+    return Batch(calls)

@@ -1,4 +1,4 @@
-"""The handle of an enqueued job: read its status, watch it, wait for its result, cancel it."""
+"""A job as its callers see it: a call that is prepared, the handle of an enqueued job, and how a job ended."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, assert_never
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, Protocol, TypeVar, assert_never, cast
 
 import msgspec
 
@@ -18,10 +18,12 @@ from dibs.client.watch import LAG, Watcher
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
+    BadOption,
     BadTask,
     BrokerError,
     JobFailed,
     ResultCancelled,
+    ResultError,
     ResultNotKept,
     ResultPending,
     UnknownJob,
@@ -98,7 +100,9 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return f"Job(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
 
     def status(self) -> Status:
-        """Return "delayed", "ready", "running", "done", "dead" or "cancelled".
+        """Return "pending", "delayed", "ready", "running", "done", "dead" or "cancelled".
+
+        A job is "pending" while it waits for other jobs of its flow.
 
         Raises:
             UnknownJob: the job does not exist, or its record was removed.
@@ -165,7 +169,7 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
 
         "requested" means that the worker will stop the job, unless it ends first. A coroutine is cancelled, and a
         plain function gets `JobCancelled`. If the task ignores that, its executor is killed. On RabbitMQ the answer
-        is always "requested".
+        is always "requested". Every unfinished job that this one waits for is cancelled too.
 
         Raises:
             UnknownJob: the job does not exist, or its record was removed. Never raised on RabbitMQ.
@@ -283,30 +287,9 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         """Return the result that an ending has, or raise what it says instead."""
         if ending is None:
             raise self._unknown()
-        match ending.status:
-            case "done" if ending.result is not None:
-                return self._decode(ending.result)
-            case "done":
-                why = ending.note or "Its result was not kept."
-                raise ResultNotKept(f"{self._name()} is done. {why}", id=self.id)
-            case "forgotten":
-                raise ResultNotKept(
-                    f"{self._name()} has ended or was removed, and its record is gone. The option keep= sets how "
-                    "long it stays.",
-                    id=self.id,
-                )
-            case "cancelled":
-                raise ResultCancelled(f"{self._name()} was cancelled.", id=self.id)
-            case "dead":
-                hidden = "; its error is hidden because the task is private" * (ending.error is None)
-                raise JobFailed(
-                    f"{self._name()} is dead ({ending.reason or 'no reason given'}){hidden}",
-                    id=self.id,
-                    reason=ending.reason or "",
-                    error=ending.error or "",
-                )
-            case _:
-                assert_never(ending.status)
+        if ending.status == "done" and ending.result is not None:
+            return self._decode(ending.result)
+        raise _no_result(ending, self._name(), self.id)
 
     def _decode(self, result: bytes) -> R_co:
         task = self.task
@@ -337,8 +320,61 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         return f"Job {self.id}" + (f" of task {self.task}" if self.task else "")
 
 
+def _no_result(ending: Ending, name: str, job_id: str) -> ResultError:
+    """Return the error for a job that has ended without a result."""
+    match ending.status:
+        case "done":
+            return ResultNotKept(f"{name} is done. {ending.note or 'Its result was not kept.'}", id=job_id)
+        case "forgotten":
+            return ResultNotKept(
+                f"{name} has ended or was removed, and its record is gone. The option keep= sets how long it stays.",
+                id=job_id,
+            )
+        case "cancelled":
+            return ResultCancelled(f"{name} was cancelled.", id=job_id)
+        case "dead":
+            hidden = "; its error is hidden because the task is private" * (ending.error is None)
+            return JobFailed(
+                f"{name} is dead ({ending.reason or 'no reason given'}){hidden}",
+                id=job_id,
+                reason=ending.reason or "",
+                error=ending.error or "",
+            )
+        case _:
+            assert_never(ending.status)
+
+
+class Ended(msgspec.Struct, Generic[R_co], frozen=True, omit_defaults=True):
+    """How another job ended: what a task receives for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
+
+    #: The job's id.
+    id: str
+    status: Literal["done", "dead", "cancelled"]
+    # `dibs.model.flows` writes these two.
+    _kept: tuple[R_co, ...] = msgspec.field(default=(), name="kept")
+    _detail: str = msgspec.field(default="", name="detail")
+
+    def __repr__(self) -> str:
+        """Never shows the result or the error."""
+        return f"Ended(id={self.id!r}, status={self.status!r})"
+
+    def result(self) -> R_co:
+        """Return the job's result, without contacting the broker.
+
+        Raises:
+            JobFailed: the job is dead. The error has the first 200 characters of the exception, and no traceback.
+            ResultCancelled: the job was cancelled.
+            ResultNotKept: the job is done, but its result was too large, had no JSON form, or is private.
+        """
+        if self._kept:
+            return self._kept[0]
+        reason, _, error = self._detail.partition(": ")
+        ending = Ending(status=self.status, note=self._detail, reason=reason, error=error)
+        raise _no_result(ending, f"Job {self.id}", self.id)
+
+
 class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
-    """A call that is checked and encoded, but not yet enqueued."""
+    """A call that is checked and encoded, but not yet enqueued. Other calls can wait for it."""
 
     #: The message that will be enqueued.
     message: Message
@@ -346,25 +382,59 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     options: Options | None = None
     #: What `using` set: the names of options, "key", and "tag=NAME" for each tag. A schedule keeps these.
     _own: frozenset[str] = frozenset()
+    #: The calls that it waits for.
+    _inputs: tuple[Prepared[Any], ...] = ()
+    #: The id of the flow in which it was enqueued, or its own id if it was enqueued alone.
+    _stored_in: str | None = None
 
     def __repr__(self) -> str:
         """Never shows the arguments."""
         return f"Prepared(id={self.message.id!r}, task={self.message.task!r}, queue={self.message.queue!r})"
 
+    @property
+    def id(self) -> str:
+        """The id that the job will have, for `app.job(call.id)`."""
+        return self.message.id
 
-def messages_of(prepared: Iterable[Prepared[Any]]) -> list[Message]:
-    """Return the messages of prepared calls.
+    @property
+    def output(self) -> R_co:
+        """A placeholder for the result. Pass it to another task, which then waits until this call is done.
+
+        It may be inside a list, a dict or a dataclass, and a task may return it. Any other use raises `UsageError`.
+
+        Raises:
+            BadOption: the task is private.
+        """
+        from dibs.client.placeholder import Placeholder  # noqa: PLC0415 -- keeps `import dibs` light
+
+        if self.message.is_private:
+            raise BadOption(
+                f"Task {self.message.task} is private, so its result is not stored and cannot be passed on. To wait "
+                "for the call, write other.using(after=call), or pass call.ended."
+            )
+        return cast("R_co", Placeholder(self, must_succeed=True))
+
+    @property
+    def ended(self) -> Ended[R_co]:
+        """A placeholder like `output` that waits for any end, also a failure, and becomes an `Ended`."""
+        from dibs.client.placeholder import Placeholder  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return cast("Ended[R_co]", Placeholder(self, must_succeed=False))
+
+
+def check_calls(prepared: Iterable[Prepared[Any]]) -> tuple[list[Prepared[Any]], bool]:
+    """Return prepared calls as a list, and whether any of them waits for others.
 
     Raises:
         UsageError: one is something else: a task, or a job.
     """
+    calls = check_batch(prepared, "calls")
     try:
-        return [call.message for call in check_batch(prepared, "calls")]
-    except AttributeError as error:
-        if error.name != "message":
-            raise  # `prepared` may be a generator, with errors of its own
+        return calls, any([call._inputs for call in calls])  # noqa: C419, SLF001 -- it must check them all
+    except AttributeError:
+        other = next(call for call in calls if not hasattr(call, "_inputs"))
         raise UsageError(
-            f"One of the calls is of type {type(error.obj).__name__}. Pass the result of task.prepare(...), "
+            f"One of the calls is of type {type(other).__name__}. Pass the result of task.prepare(...), "
             "as in app.enqueue_many([task.prepare(1), task.prepare(2)])."
         ) from None
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from msgspec.structs import replace
 
-from dibs.errors import BadOption
+from dibs.errors import BadArguments, BadOption
 from dibs.header import Header, name_of
-from dibs.job import Job, Prepared
+from dibs.job import Ended, Job, Prepared
 from dibs.model import codec
 from dibs.model.headers import MAX_TAGS, RETRIES, TAGS, TIMEOUT
 from dibs.model.keys import DRAFT
@@ -23,6 +23,7 @@ from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
+    from dibs.client.inputs import After
     from dibs.functions.function import Selector, Signature
     from dibs.functions.keys import KeyRule
 
@@ -61,6 +62,7 @@ class Task(Generic[P, C, R]):
         select_tags: Selector | None,
         namespace: str,
         enqueue: Callable[[Sequence[Message]], list[Job[Any]]],
+        enqueue_many: Callable[[Sequence[Prepared[Any]]], list[Job[Any]]],
     ) -> None:
         functools.update_wrapper(self, function, updated=())
         #: The name by which workers find the task.
@@ -78,11 +80,13 @@ class Task(Generic[P, C, R]):
         #: `tags=`, `unique=` and `limit=` as they were given, by which a stored schedule notices a change.
         self._selections: tuple[Sequence[object], object, object] = ((), None, None)
         self._enqueue = enqueue
+        self._enqueue_many = enqueue_many
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
         self._tags: dict[str, Any] = {}
         self._headers: dict[str, Any] = {}
         self._overrides: dict[str, Any] = {}
         self._own: frozenset[str] = frozenset()
+        self._after: After = ()
         self._template = self._make_template()
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
@@ -98,21 +102,29 @@ class Task(Generic[P, C, R]):
         return f"<Task {self.name} queue={self.options.queue}>"
 
     def prepare(self, *args: P.args, **kwargs: P.kwargs) -> Prepared[R]:
-        """Check and encode a call for `enqueue_many`, `enqueue_in` or a schedule, without enqueuing it.
+        """Check and encode a call for `enqueue_many`, `enqueue_in`, a flow or a schedule, without enqueuing it.
 
         Raises:
             BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
+            BadOption: a key or a tag would contain the `output` or `ended` of another call.
         """
-        return Prepared(self._message(args, kwargs), self.options, self._own)
+        if (message := self._message(args, kwargs)) is None:
+            return self._prepare_waiting(args, kwargs)
+        return Prepared(message, self.options, self._own)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call. When this returns, the job is stored durably.
 
+        If an argument has the `output` or `ended` of a prepared call, that call is enqueued too, and this job is
+        pending until it has ended.
+
         Raises:
-            BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
+            BadArguments, BadOption: see `prepare`.
             BrokerError: the job was not stored. After `HandoverUncertain` it may be stored.
         """
-        return self._enqueue((self._message(args, kwargs),))[0]
+        if (message := self._message(args, kwargs)) is None:
+            return self._enqueue_many((self._prepare_waiting(args, kwargs),))[0]
+        return self._enqueue((message,))[0]
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call without blocking the event loop. See `enqueue`."""
@@ -134,13 +146,14 @@ class Task(Generic[P, C, R]):
         headers: Mapping[str, Any] | None = _ABSENT,
         tags: Mapping[str, Any] | None = _ABSENT,
         key: object = _ABSENT,
+        after: Prepared[Any] | Ended[Any] | Iterable[Prepared[Any] | Ended[Any]] | None = None,
     ) -> Task[P, C, R]:
         """Return a copy of this task that enqueues with other options.
 
         Args:
             queue: another queue; a worker must consume it.
             priority: 0 (last) to 9 (first).
-            delay: seconds or a timedelta before the job may start.
+            delay: seconds or a timedelta before the job may start. In a flow it counts from the last input's end.
             at: an aware datetime before which the job must not start.
             expires: seconds, a timedelta or an aware datetime after which the job must not start.
             id: your own job id.
@@ -153,6 +166,8 @@ class Task(Generic[P, C, R]):
                 from arguments. A value of None gives no tag.
             key: a JSON value, usually a str, that replaces the key of `unique=`. It makes the call unique even if the
                 task is not, and does not affect `limit=`. None clears that of an earlier `using`.
+            after: prepared calls that must be done before the job starts, or their `ended` if any end will do. They
+                are enqueued with the job, and are added to those of an earlier `using`.
 
         Raises:
             BadName, BadOption: a value is invalid.
@@ -178,6 +193,10 @@ class Task(Generic[P, C, R]):
                 check_tag_name(name)
         if key is not _ABSENT:
             copied._key_rule = (self._key_rule or self._make_key_rule()).with_key(key)
+        if after is not None:
+            from dibs.client.inputs import read_after  # noqa: PLC0415 -- only flows need it
+
+            copied._after = self._after + read_after(after)
         has_key = copied._key_rule is not None and copied._key_rule.own_key is not None
         own = [*changed, *(f"tag={name}" for name in copied._tags), *["key"] * has_key]
         copied._own = self._own.intersection(given).union(own)
@@ -196,10 +215,40 @@ class Task(Generic[P, C, R]):
         )
         return rule.with_options(unique, limit)
 
-    def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
-        message = self.options.fill(self._template, self.signature.encode(args, kwargs))
+    def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message | None:
+        """Return the message of a call, or None if the call waits for others."""
+        if self._after:
+            return None
+        try:
+            message = self.options.fill(self._template, self.signature.encode(args, kwargs))
+        except codec.HasPlaceholder:
+            return None
+        except BadArguments as error:
+            _add_advice(error, args, kwargs)
+            raise
         if self._key_rule is not None:
             message = self._key_rule.apply(message, (args, kwargs))
+        is_tagged = self._select_tags or self._tags or self._tag_headers
+        return self._with_tags(message, args, kwargs) if is_tagged else message
+
+    def _prepare_waiting(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Prepared[R]:
+        from dibs.client.inputs import Inputs  # noqa: PLC0415 -- only flows need it
+
+        inputs = Inputs(self._after)
+        try:
+            call, received = self.signature.encode_with(args, kwargs, inputs)
+        except BadArguments as error:
+            _add_advice(error, args, kwargs)
+            raise
+        delay = 0 if self.options.delay is None else self.options.due(0) or 0
+        message = self.options.fill(self._template, inputs.stencil.write(call, delay=delay))
+        if self.options.delay is not None:
+            message = replace(message, due=None)
+        if self._key_rule is not None:
+            message = self._key_rule.apply(message, (args, kwargs), received)
+        return Prepared(self._with_tags(message, args, kwargs), self.options, self._own, inputs.calls)
+
+    def _with_tags(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         if self._tag_headers:
             from dibs.functions.key_parts import with_draft  # noqa: PLC0415 -- few tasks need it
 
@@ -211,6 +260,12 @@ class Task(Generic[P, C, R]):
         if self._tag_headers:
             values = {name: message.headers.get(name) for name in self._tag_headers} | values
         return replace(message, headers={**message.headers, TAGS: make_tags(values)})
+
+
+def _add_advice(error: BadArguments, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    from dibs.client.inputs import explain_mistake  # noqa: PLC0415 -- only a refused call needs it
+
+    error.args = (f"{error}{explain_mistake([*args, *kwargs.values()])}",)
 
 
 def without_draft(message: Message) -> Message:
@@ -254,6 +309,7 @@ def make_task(
     unique: object = None,
     limit: object = None,
     enqueue: Callable[[Sequence[Message]], list[Job[Any]]],
+    enqueue_many: Callable[[Sequence[Prepared[Any]]], list[Job[Any]]],
 ) -> AnyTask:
     """Check a function and return it as a task. The default name is `module.function`.
 
@@ -279,6 +335,7 @@ def make_task(
         select_tags=select_tags,
         namespace=namespace,
         enqueue=enqueue,
+        enqueue_many=enqueue_many,
     )
     task._selections = (tuple(names), unique, limit)  # noqa: SLF001 -- of this module
     task._tag_headers = [name_of(tag) for tag in names if isinstance(tag, Header)]  # noqa: SLF001

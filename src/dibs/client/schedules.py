@@ -254,6 +254,11 @@ def _define(name: str, rule: Cron | Every, call: object, *, is_declared: bool) -
     _check_rule(_check_name(name), rule)
     if not isinstance(call, Prepared) or call.options is None:
         raise BadOption(f"Schedule {name!r} needs a call such as task.prepare(7), not a {type(call).__name__}.")
+    if call._inputs:  # noqa: SLF001 -- not part of the public interface
+        raise BadOption(
+            f"The call of schedule {name!r} waits for other calls, which could run only once. Schedule a task that "
+            "prepares the calls and returns the last one's .output."
+        )
     _check_options(name, call.options)
     return Definition(
         name=name,

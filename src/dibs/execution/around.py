@@ -42,8 +42,9 @@ def call_inside(
     function: Callable[..., Any],
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
+    finish: Callable[[Any], Any],
 ) -> Any:
-    """Call a plain function inside these hooks, of which there is at least one."""
+    """Call a plain function, and `finish` with its result, inside these hooks, of which there is at least one."""
     __tracebackhide__ = True
     (hook, is_for_coroutines), *rest = arounds
     result, inner, depth = None, None, FORKS.depth
@@ -53,7 +54,11 @@ def call_inside(
             raise _unusable(hook, manager, function)
         with manager:
             try:
-                result = call_inside(rest, job, function, args, kwargs) if rest else function(*args, **kwargs)
+                result = (
+                    call_inside(rest, job, function, args, kwargs, finish)
+                    if rest
+                    else finish(function(*args, **kwargs))
+                )
             except BaseException as error:
                 inner = error
                 if _is_failure(error, depth):
@@ -75,8 +80,9 @@ async def await_inside(
     function: Callable[..., Any],
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
+    finish: Callable[[Any], Any],
 ) -> Any:
-    """Await a coroutine function inside these hooks, of which there is at least one."""
+    """Await a coroutine function inside these hooks. See `call_inside`."""
     __tracebackhide__ = True
     (hook, _), *rest = arounds
     result, inner, depth = None, None, FORKS.depth
@@ -88,9 +94,10 @@ async def await_inside(
             manager = _AsAsync(manager)
         async with manager:
             try:
-                result = await (
-                    await_inside(rest, job, function, args, kwargs) if rest else function(*args, **kwargs)
-                )
+                if rest:
+                    result = await await_inside(rest, job, function, args, kwargs, finish)
+                else:
+                    result = finish(await function(*args, **kwargs))
             except BaseException as error:
                 inner = error
                 if _is_failure(error, depth):

@@ -24,7 +24,7 @@ def as_plain(call: Call) -> Call:
     async def run() -> Any:
         _keep_waking(asyncio.get_running_loop())
         if arounds:
-            return await await_inside(arounds, current_job(), call.function, call.args, call.kwargs)
+            return await await_inside(arounds, current_job(), call.function, call.args, call.kwargs, call.finish)
         return await call.function(*call.args, **call.kwargs)
 
     function = functools.wraps(call.function)(lambda: asyncio.run(run()))

@@ -22,7 +22,7 @@ from dibs.execution.runner import Runner
 from dibs.ledger.job_info import Note
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.process.readable import is_readable
 
 #: For a broker that pushes: seconds of silence before its queues are counted, and the longest wait for a counted job.
@@ -94,6 +94,8 @@ def _drain(
 def _ready_after(outcome: Outcome) -> Sequence[Message]:
     if isinstance(outcome, RetryIn) and not outcome.delay:
         return (outcome.message,)
+    if isinstance(outcome, FannedOut):
+        return outcome.children
     return outcome.follow_ups if isinstance(outcome, Dead) else ()
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from dibs.current import RUNNING, CurrentJob, Watch
-from dibs.errors import BadArguments, ResultPending
+from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.exits import FORKS, exit_child, is_success
 from dibs.execution.hooks import Hooks
@@ -26,9 +26,11 @@ from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
+    Bury,
     Cancelled,
     Dead,
     Done,
+    FannedOut,
     JobTimeout,
     Outcome,
     Retry,
@@ -105,6 +107,12 @@ class Unwatched:
         return []
 
 
+class _FanOut(msgspec.Struct, frozen=True):
+    """Replaces a result that has placeholders."""
+
+    outcome: FannedOut
+
+
 class Call(msgspec.Struct, frozen=True):
     """A function with its arguments decoded, ready to run."""
 
@@ -118,6 +126,8 @@ class Call(msgspec.Struct, frozen=True):
     body: DecoratedBody | None = None
     #: Set if `around` hooks wrap the run.
     hooks: Hooks | None = None
+    #: Returns the outcome of a result that has placeholders. None for a consumer.
+    fan_out: Callable[[Message, Any], FannedOut] | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a plain function and return its outcome.
@@ -136,7 +146,9 @@ class Call(msgspec.Struct, frozen=True):
             if self.hooks is None:
                 result = watch.call(self.function, self.args, self.kwargs)
             else:
-                result = watch.call(call_inside, (self.hooks.arounds, job, self.function, self.args, self.kwargs), {})
+                result = watch.call(
+                    call_inside, (self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish), {}
+                )
         except BaseException as error:
             if FORKS.depth != depth:
                 exit_child(error)
@@ -157,7 +169,7 @@ class Call(msgspec.Struct, frozen=True):
                 "hides the coroutine function, make the decorator's own function `async def`.",
                 run,
             )
-        return self._done(result, run)
+        return self._done(watch, result, run)
 
     async def arun(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a coroutine function and return its outcome. A cancellation from outside `watch` propagates."""
@@ -173,7 +185,9 @@ class Call(msgspec.Struct, frozen=True):
             if self.hooks is None:
                 result = await self.function(*self.args, **self.kwargs)
             else:
-                result = await await_inside(self.hooks.arounds, job, self.function, self.args, self.kwargs)
+                result = await await_inside(
+                    self.hooks.arounds, job, self.function, self.args, self.kwargs, self.finish
+                )
         except BaseException as error:
             if FORKS.depth != depth:
                 exit_child(error)
@@ -193,24 +207,61 @@ class Call(msgspec.Struct, frozen=True):
         if inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
-        return self._done(result, run)
+        return self._done(watch, result, run)
 
-    def _done(self, result: Any, run: Run) -> Outcome:
+    def finish(self, result: Any) -> Any:
+        """Prepare a fan-out inside the `around` hooks, whose context `on_enqueue` must see."""
+        __tracebackhide__ = True
+        if type(result) in codec.SCALARS or type(result) is _FanOut:
+            return result
+        try:
+            codec.encode(result)
+        except BadArguments:
+            return result
+        except codec.HasPlaceholder:
+            pass
+        else:
+            return result
+        return self._prepare_children(result)
+
+    def _prepare_children(self, result: Any) -> _FanOut:
+        __tracebackhide__ = True
+        if self.fan_out is None:
+            raise BadTask("A consumer cannot return the output of a prepared call. Enqueue the call instead.")
+        return _FanOut(self.fan_out(self.message, result))
+
+    def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:
+        """Return the outcome of a run without `around` hooks whose result has placeholders."""
+        __tracebackhide__ = True
+        token = RUNNING.set(CurrentJob(self.message, watch, self.policy))
+        try:
+            return self._done(watch, self._prepare_children(result), run)
+        except (Exception, Retry, Bury) as error:  # noqa: BLE001 -- as if the task had enqueued the calls
+            failure = error
+        finally:
+            RUNNING.reset(token)
+        return self._raised(watch, failure, run.started)
+
+    def _done(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run that returned. A result that cannot be stored does not cause a retry."""
+        if type(result) is _FanOut:
+            return msgspec.structs.replace(result.outcome, run=run)
         if self.body is not None and self.body.has_not_run(result):
             return self._never_ran(result, _UNSTARTED, run)
         try:
-            data = codec.encode(result)
-        except BadArguments as error:
-            return self._done_without_json(result, error, run)
+            try:
+                data = codec.encode(result)
+            except BadArguments as error:  # the search for its cause also finds a placeholder
+                return self._done_without_json(result, error, run)
+        except codec.HasPlaceholder:
+            data = None
+        if data is None:  # outside the handler, so that the traceback of a failure shows only its own cause
+            return self._fan_out(watch, result, run)
         if type(result) is Prepared:
             run = self._warn(_UNEVALUATED, "Prepared", run)
         if len(data) <= RESULT_BYTES:
             return Done(data, None, run)
-        reason = f"{len(data)} bytes of JSON; the limit is {RESULT_BYTES}."
-        note = f"The result is not kept: {reason}"
-        if not self.message.is_private:
-            note += f" It begins: {visible(data[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
+        reason, note = describe_too_large(data, is_private=self.message.is_private)
         return Done(None, note, self._warn(_NOT_KEPT, reason, run))
 
     def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done:
@@ -241,7 +292,7 @@ class Call(msgspec.Struct, frozen=True):
         run = _over(watch, started)
         if watch.is_cancelled:
             return Cancelled(run)
-        outcome = self._done(None, run) if is_success(error) else self.judge(error, run)
+        outcome = self._done(watch, None, run) if is_success(error) else self.judge(error, run)
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
                 if integration.on_failure is not None:
@@ -267,6 +318,15 @@ class Call(msgspec.Struct, frozen=True):
     def judge_overtime(self) -> Outcome:
         """Return the outcome of a run that exceeds its time limit."""
         return self.judge(JobTimeout(overtime_text(self.policy.timeout or 0.0)))
+
+
+def describe_too_large(result: bytes, *, is_private: bool) -> tuple[str, str]:
+    """Return why a result is not kept, and the note that is stored in its place."""
+    reason = f"{len(result)} bytes of JSON; the limit is {RESULT_BYTES}."
+    note = f"The result is not kept: {reason}"
+    if not is_private:
+        note += f" It begins: {visible(result[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
+    return reason, note
 
 
 def overtime_text(timeout: float) -> str:

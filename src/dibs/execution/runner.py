@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -15,14 +15,14 @@ from dibs.execution.around import check_arounds
 from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.lazy import DecoratedBody
 from dibs.execution.outdated_limits import OutdatedLimits
-from dibs.execution.run import Call
+from dibs.execution.run import Call, describe_too_large
 from dibs.functions.function import Unreadable
 from dibs.functions.listener import Listener
-from dibs.model.headers import OWN_TAGS, TAGS
+from dibs.model.headers import FLOW, OWN_TAGS, TAGS
 from dibs.model.keys import KEYS
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
-from dibs.outcome import Dead, Outcome, RetryIn, clip_error
+from dibs.outcome import RESULT_BYTES, Dead, Done, FannedOut, Outcome, RetryIn, clip_error
 from dibs.task import AnyTask, Task
 
 #: The shortest and the longest delay, in seconds, before a job of an unknown task is delivered again.
@@ -38,6 +38,7 @@ class Runner:
         listeners: Mapping[str, Listener],
         hooks: Hooks,
         *,
+        fan_out: Callable[[Message, Any], FannedOut],
         find_task: Callable[[str], object] | None,
         default_policy: Policy,
         unknown_task_limit: float,
@@ -48,6 +49,7 @@ class Runner:
         self._tasks = tasks
         self._listeners = listeners
         self._hooks = hooks
+        self._fan_out = fan_out
         self._find_task = find_task
         self._default_policy = default_policy
         self._unknown_task_limit = unknown_task_limit
@@ -57,12 +59,14 @@ class Runner:
         self._loading = threading.RLock()
         self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
-    def begin(self, message: Message) -> Call | Outcome:
+    def begin(self, message: Message) -> Call | Outcome:  # noqa: PLR0911 -- one for each reason not to call
         """Return the call that a message asks for, or its outcome if there is nothing to call."""
         if message.expires is not None and (late := now_ms() - message.expires) > 0:
             return _expired(message, late / 1000)
         if message.task is None:
             return self._begin_plain(message)
+        if FLOW in message.headers and (outcome := _without_call(message)) is not None:
+            return outcome
         loaded = self._loaded.get(message.task) or self._load(message, message.task)
         if not isinstance(loaded, tuple):
             return loaded
@@ -88,7 +92,7 @@ class Runner:
                 return RetryIn(0.0, message)
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
-        return Call(message, task.function, args, kwargs, policy, task.is_async, body, hooks)
+        return Call(message, task.function, args, kwargs, policy, task.is_async, body, hooks, self._fan_out)
 
     def _load(self, message: Message, name: str) -> tuple[AnyTask, DecoratedBody | None] | Call | Outcome:
         """Return a task that was not registered at the start, or what becomes of its message."""
@@ -173,6 +177,22 @@ class Runner:
         shortest, longest = _UNKNOWN_WAITS
         delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
         return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
+
+
+def _without_call(message: Message) -> Outcome | None:
+    """Return the outcome of a flow's member whose task must not be called."""
+    from dibs.model.flows import inputs_of, result_of  # noqa: PLC0415 -- only flows need it
+
+    if (result := result_of(message)) is not None:  # it has fanned out, and its children are done
+        if len(result) <= RESULT_BYTES:
+            return Done(result)
+        return Done(None, describe_too_large(result, is_private=message.is_private)[1])
+    if inputs_of(message):
+        return Dead(
+            "bad-arguments",
+            "The job never got the results of its inputs, so a replay cannot run it. Enqueue its flow again.",
+        )
+    return None
 
 
 def _keep_own_tags(received: Message, tagged: Message) -> Message:

@@ -11,20 +11,27 @@ import os
 import sys
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from types import UnionType
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from dibs.errors import BadArguments, BadOption, BadTask
 from dibs.functions.module import MAIN, name_program
-from dibs.model import textual
-from dibs.model.codec import ENCODER, SCALARS, contains_nan, no_json_form, one_line
+from dibs.model import codec, textual
+from dibs.model.codec import ENCODER, SCALARS, HasPlaceholder, contains_nan, no_json_form, one_line
 from dibs.model.numpy_scalars import is_numpy_scalar, to_numpy
 from dibs.model.paths import find_unwritable, format_path
 from dibs.text import migration_hints, notices
 
 if TYPE_CHECKING:
     from dibs.functions.changes import ChangeReporter
+
+    class _Inputs(typing.Protocol):
+        has_ended: bool
+
+        def encode(self, value: Any) -> bytes: ...
+
 
 _Kind = inspect.Parameter
 #: Takes the positional and keyword arguments of a call, and returns some of them by name.
@@ -78,6 +85,7 @@ class Signature:
         Raises:
             BadArguments: the call does not fit the signature, or a value has no JSON form or not that of its
                 annotation. Names the parameter.
+            HasPlaceholder: the call needs `encode_with`.
         """
         if kwargs or len(args) not in self._fitting:
             bound = self._bind(args, kwargs)
@@ -86,6 +94,8 @@ class Signature:
         try:
             body = ENCODER.encode(call)
             has_nan = body.find(b"null") >= 0 and contains_nan(call)  # `in` takes bytes for a number first
+        except HasPlaceholder:
+            raise
         except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
             self._blame(self._bind(args, kwargs))
             raise BadArguments(f"The arguments of {self._name} can't be sent: {one_line(error)}.") from None
@@ -102,6 +112,45 @@ class Signature:
         if not self._is_result_checked:
             self._check_result_annotation()
         return body
+
+    def encode_with(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], inputs: _Inputs
+    ) -> tuple[bytes, tuple[list[Any], dict[str, Any]]]:
+        """Return the body of a call that may have placeholders, and its arguments as the task will receive them.
+
+        An argument with a placeholder is returned as it is; the worker checks it. The others are as in `encode`.
+        """
+        bound = self._bind(args, kwargs)
+        args, kwargs = bound.args, bound.kwargs
+        names = [*self._names(len(args)), *map(self._keyword, kwargs)]
+        pairs = [self._encode_one(*each, inputs) for each in zip(names, (*args, *kwargs.values()), strict=True)]
+        if not self._is_result_checked:
+            self._check_result_annotation()
+        data, received, count = [pair[0] for pair in pairs], [pair[1] for pair in pairs], len(args)
+        body = ENCODER.encode({"args": data[:count], "kwargs": dict(zip(kwargs, data[count:], strict=True))})
+        return body, (received[:count], dict(zip(kwargs, received[count:], strict=True)))
+
+    def _encode_one(self, name: str, value: Any, inputs: _Inputs) -> tuple[msgspec.Raw, Any]:
+        """Return the JSON of an argument, and the value that the task will receive if that is known."""
+        decoder, is_known = self._decoders[name], True
+        try:
+            try:
+                data = msgspec.Raw(codec.encode(value))
+            except HasPlaceholder:
+                data, is_known = msgspec.Raw(inputs.encode(value)), False
+        except BadArguments as error:
+            raise BadArguments(f"Parameter {name!r} of task {self._name}: {error}") from None
+        if not is_known:
+            if inputs.has_ended and _is_plain_json(decoder.type):
+                raise BadArguments(
+                    f"Parameter {name!r} of task {self._name} gets the .ended of a call, but its annotation has no "
+                    "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
+                )
+            return data, value
+        received = self._decode_one(name, decoder, data)
+        if type(value) not in SCALARS or self._takes_bytes:
+            self._warn_of_change(name, value, received)
+        return data, received
 
     def select(self, option: str, names: str | Sequence[str]) -> Selector:
         """Return a function that picks the arguments of these parameters from a valid call, defaults included.
@@ -172,8 +221,11 @@ class Signature:
     def _warn_of_changes(self, args: Sequence[Any], kwargs: Mapping[str, Any], received: Sequence[Any]) -> None:
         names = [*self._names(len(args)), *map(self._keyword, kwargs)]
         for name, sent, arriving in zip(names, (*args, *kwargs.values()), received, strict=False):
-            if text := self._changes.describe_new(name, sent, arriving):
-                notices.warn(f"Parameter {name!r} of task {self._name}: {text}")
+            self._warn_of_change(name, sent, arriving)
+
+    def _warn_of_change(self, name: str, sent: Any, arriving: Any) -> None:
+        if text := self._changes.describe_new(name, sent, arriving):
+            notices.warn(f"Parameter {name!r} of task {self._name}: {text}")
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
@@ -388,6 +440,14 @@ def _fitting(parameters: Sequence[inspect.Parameter]) -> range:
     return range(sum(p.default is _Kind.empty for p in positional), most)
 
 
+def _is_plain_json(hint: Any) -> bool:
+    """Tell whether an annotation names only built-in types, or nothing."""
+    hints = [hint]
+    for each in hints:
+        hints += typing.get_args(each)
+    return all((typing.get_origin(each) or each) in _PLAIN_JSON for each in hints)
+
+
 def _from_json(kind: type, value: Any) -> Any:
     if kind is object:  # as `Any` is written where that is banned
         return value
@@ -482,4 +542,5 @@ def _main_module(function: Callable[..., Any]) -> str:
 
 #: Values of these types survive JSON unchanged.
 _SURE = frozenset((str, int, float, bool))
+_PLAIN_JSON = (Any, object, list, tuple, dict, Sequence, Mapping, typing.Union, UnionType, ..., *SCALARS)
 _BODY_DECODER = msgspec.json.Decoder(_Body)

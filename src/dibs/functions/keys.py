@@ -65,12 +65,12 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption("using(key=''): the key is empty.")
         return replace(self, own_key=normal)
 
-    def apply(self, message: Message, given: _Arguments) -> Message:
-        """Return a new call's message with its keys."""
+    def apply(self, message: Message, given: _Arguments, decoded: _Arguments | None = None) -> Message:
+        """Return a new call's message with its keys. A call with placeholders needs `decoded`."""
         needs_arguments = self.select_by is not None or (self.select_unique is not None and self.own_key is None)
-        parts = self._find_parts(
-            message, Keys(), given, self.signature.decode(message.body) if needs_arguments else given
-        )
+        if decoded is None:
+            decoded = self.signature.decode(message.body) if needs_arguments else given
+        parts = self._find_parts(message, Keys(), given, decoded)
         message = self._add(message, Keys(), parts)
         return with_draft(message, keys=parts) if parts.has_headers else message
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.errors import BadArguments, MessageTooLarge
+from dibs.errors import BadArguments, BadOption, MessageTooLarge
 from dibs.model.headers import PREFIX
 from dibs.model.limits import HEADER_BYTES, find_amqp_change
 from dibs.model.numpy_scalars import from_numpy, is_numpy_scalar
@@ -24,6 +24,17 @@ SCALARS = frozenset((str, int, float, bool, type(None)))
 _HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
 #: Attributes of the rows and query sets of SQLAlchemy, Django, peewee and similar libraries.
 _ORM_ATTRIBUTES = frozenset(("id", "pk", "_meta", "_sa_instance_state", "_sa_class_manager", "values_list"))
+_HAS_NAN = "The value contains NaN or infinity, which have no JSON form."
+
+
+class Unwritten:
+    """The base of a placeholder for another job's result. Only `encode_with` can write it."""
+
+    __slots__ = ()
+
+
+class HasPlaceholder(BadOption):
+    """A value has a placeholder. Calls and results catch this, so that plain values need no search for one."""
 
 
 def encode(value: Any) -> bytes:
@@ -31,17 +42,40 @@ def encode(value: Any) -> bytes:
 
     Raises:
         BadArguments: it has no JSON form.
+        HasPlaceholder: it has a placeholder.
     """
     if value is None:  # the usual result; this skips the search for NaN
         return b"null"
     try:
         data = ENCODER.encode(value)
         has_nan = data.find(b"null") >= 0 and contains_nan(value)  # faster than `in`
+    except HasPlaceholder:
+        raise
     except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
-        raise BadArguments(f"The value can't be written as JSON: {one_line(error)}.") from None
+        raise _unwritable(error) from None
     if has_nan:
-        raise BadArguments("The value contains NaN or infinity, which have no JSON form.")
+        raise BadArguments(_HAS_NAN)
     return data
+
+
+def encode_with(value: Any, write: Callable[[Unwritten], str]) -> bytes:
+    """Return a value as JSON, with the text that `write` returns for each placeholder. See `encode`."""
+
+    def convert(part: Any) -> Any:
+        return write(part) if isinstance(part, Unwritten) else _to_json(part)
+
+    try:
+        data = msgspec.json.encode(value, enc_hook=convert)
+        has_nan = data.find(b"null") >= 0 and contains_nan(msgspec.to_builtins(value, enc_hook=convert))
+    except Exception as error:  # noqa: BLE001 -- see `encode`
+        raise _unwritable(error) from None
+    if has_nan:
+        raise BadArguments(_HAS_NAN)
+    return data
+
+
+def _unwritable(error: Exception) -> BadArguments:
+    return BadArguments(f"The value can't be written as JSON: {one_line(error)}.")
 
 
 def decode(data: bytes) -> Any:
@@ -142,6 +176,12 @@ def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 
 def _to_json(value: Any) -> Any:
     """Convert a value that msgspec does not support into one that it does."""
+    if isinstance(value, Unwritten):
+        raise HasPlaceholder(
+            f"{value!r} is a placeholder, so it cannot be part of a key, a tag, a header or a plain message: these "
+            "must be known at the enqueue. Use a parameter that has a plain value, or enqueue this call from a task "
+            "that receives the result."
+        )
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
         return _dump(value)
     if (plain := from_numpy(value)) is not value:

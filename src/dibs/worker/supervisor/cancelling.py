@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 
 from dibs.model.message import Delivery
-from dibs.outcome import Cancelled, Outcome, RetryIn
+from dibs.outcome import Cancelled, FannedOut, Outcome, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.child import Child
@@ -74,5 +74,5 @@ class Canceller:
 
 
 def final(outcome: Outcome) -> Outcome:
-    """Return the final outcome of a job with a cancel request: a retry becomes a cancellation."""
-    return Cancelled(outcome.run) if isinstance(outcome, RetryIn) else outcome
+    """Return the final outcome of a job with a cancel request: a retry or a fan-out becomes a cancellation."""
+    return Cancelled(outcome.run) if isinstance(outcome, RetryIn | FannedOut) else outcome

@@ -1,0 +1,139 @@
+"""Turns prepared calls, with all that they wait for, into the messages of flows. Nothing here is recursive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import force_setattr, replace
+
+from dibs.client.inputs import Inputs
+from dibs.errors import BadOption, JobExists
+from dibs.job import Prepared
+from dibs.model.flows import FIRST_VERSION, Membership, check_count, check_size, membership_of, with_membership
+from dibs.model.keys import KEYS
+from dibs.model.message import Message
+from dibs.outcome import FannedOut
+
+#: One step on the way of messages to the broker, such as the `on_enqueue` hooks.
+Step = Callable[[Sequence[Message]], Sequence[Message]]
+_Call = Prepared[Any]
+
+
+class Batch:
+    """Calls of which some wait for others. Calls that are connected form one flow; the rest are plain jobs.
+
+    Raises:
+        BadOption: two different calls of a flow have the same id.
+        JobExists: a call was enqueued before, in another flow or alone.
+        MessageTooLarge: a flow has too many jobs.
+    """
+
+    def __init__(self, calls: Sequence[_Call]) -> None:
+        self._calls = calls
+        members = _collect(call for call in calls if call._inputs)  # noqa: SLF001 -- not part of the public interface
+        self._flows = _divide(members)
+        for flow, own in self._flows.items():
+            _check(own, flow)
+        self._plain = [call for call in calls if not _is_among(call, members)]
+
+    def send(self, add_headers: Step, send: Step) -> list[Message]:
+        """Send all jobs at once, and return the message of each given call as `send` has returned it."""
+        messages = list(add_headers([call.message for call in self._plain]))
+        for flow, members in self._flows.items():
+            messages += _join(members, flow, add_headers)
+        sent = dict(zip((message.id for message in messages), send(messages), strict=True))
+        return [sent[call.id] for call in self._calls]
+
+    def mark_stored(self) -> None:
+        """Note in each call that it was enqueued."""
+        for call in self._plain:
+            force_setattr(call, "_stored_in", call.id)
+        for flow, members in self._flows.items():
+            for call in members:
+                force_setattr(call, "_stored_in", flow)
+
+
+def fan_out(message: Message, result: Any, add_headers: Step, send: Step) -> FannedOut:
+    """Return the outcome of a job whose result has placeholders. `send` checks the children, but stores nothing.
+
+    Raises:
+        BadArguments: the rest of the result has no JSON form.
+        BadOption, JobExists, MessageTooLarge: see `Batch`.
+    """
+    inputs = Inputs()
+    body = inputs.stencil.write(message.body, result=inputs.encode(result))
+    own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
+    members = _collect(inputs.calls)
+    if message.id in members:
+        raise BadOption(f"A call in the result of job {message.id!r} has the id of that job. Give it another id=.")
+    _check(list(members.values()), None)
+    children = send(_join(list(members.values()), own.flow, add_headers))
+    headers = {name: value for name, value in message.headers.items() if name != KEYS}
+    pending = replace(
+        message, body=body, headers=headers, due=None, expires=None, unknown_since=None, is_suspect=False, returns=0
+    )
+    return FannedOut(with_membership(pending, own.flow, own.version + 1), tuple(children))
+
+
+def _collect(calls: Iterable[_Call]) -> dict[str, _Call]:
+    """Return the calls and all that they wait for by id, inputs before their dependents."""
+    seen: dict[str, _Call] = {}
+    ordered: dict[str, _Call] = {}
+    pending = [(call, False) for call in calls][::-1]
+    while pending:
+        call, has_its_inputs = pending.pop()
+        if has_its_inputs:
+            ordered[call.id] = call
+        elif not _is_among(call, seen):
+            seen[call.id] = call
+            pending.append((call, True))
+            pending += [(each, False) for each in reversed(call._inputs)]  # noqa: SLF001
+    return ordered
+
+
+def _is_among(call: _Call, others: dict[str, _Call]) -> bool:
+    other = others.get(call.id)
+    if other is not None and other is not call and other.message != call.message:
+        raise BadOption(
+            f"Two different calls of a flow have the id {call.id!r}. Give each its own id=, or prepare the call once "
+            "and use it in both places."
+        )
+    return other is not None
+
+
+def _divide(members: dict[str, _Call]) -> dict[str, list[_Call]]:
+    """Return the calls of each flow in their order, by the flow's id, which is that of its last call."""
+    later = {job: job for job in members}
+
+    def last(job: str) -> str:
+        while later[job] != job:
+            later[job] = later[later[job]]
+            job = later[job]
+        return job
+
+    for job, call in members.items():
+        for each in call._inputs:  # noqa: SLF001
+            later[last(each.id)] = job
+    flows: dict[str, list[_Call]] = {}
+    for job, call in members.items():
+        flows.setdefault(last(job), []).append(call)
+    return flows
+
+
+def _check(members: Sequence[_Call], flow: str | None) -> None:
+    """Refuse what not every broker can notice. The same flow may be enqueued again, as a plain call may."""
+    check_count(len(members))
+    if taken := [call for call in members if call._stored_in not in (None, flow)]:  # noqa: SLF001
+        raise JobExists(
+            f"The call {taken[0].id} of task {taken[0].message.task} is already enqueued, so a new job cannot wait "
+            "for it. Enqueue all jobs that need it together, with app.enqueue_many([...]), or prepare it again.",
+            ids=[call.id for call in taken],
+        )
+
+
+def _join(members: Sequence[_Call], flow: str, add_headers: Step) -> list[Message]:
+    messages = add_headers([call.message for call in members])
+    messages = [with_membership(message, flow, FIRST_VERSION) for message in messages]
+    check_size(messages)
+    return messages
