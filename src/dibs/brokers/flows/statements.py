@@ -12,6 +12,8 @@ from dibs.brokers.tables.schema import insert_into
 IDS = "IN (SELECT value FROM json_each(?))"
 STEP_COLUMNS = Step.__struct_fields__
 STEP = ", ".join(STEP_COLUMNS)
+INPUT_COLUMNS = ("job", "place", "input", "must_succeed", "needs_result")
+FLOW_COLUMNS = ("flow", "namespace", "steps", "unfinished", "pending", "stalled", "changed")
 #: The condition of dibs_steps_waiting, which SQLite must find in a statement word for word.
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The condition of dibs_flows_over.
@@ -30,9 +32,9 @@ DETAILS = f"SELECT job, task, detail FROM dibs_steps WHERE job {IDS}"
 CALLS = f"SELECT job, call FROM dibs_step_calls WHERE job {IDS}"
 INPUTS = f"SELECT job, input, must_succeed, needs_result FROM dibs_inputs WHERE job {IDS} ORDER BY job, place"
 # Only small results: the caller decides how many large ones fit.
+NEEDED_END = "edge.job, input, state, cause, detail, length(result), CASE WHEN length(result) <= 1024 THEN result END"
 NEEDED_ENDS = f"""
-SELECT edge.job, input, state, cause, detail, length(result), CASE WHEN length(result) <= 1024 THEN result END
-FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
+SELECT {NEEDED_END} FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
 WHERE edge.job {IDS} AND needs_result = 1 AND step.job = edge.input
 """
 FIRST_CAUSES = f"""
@@ -42,14 +44,15 @@ SELECT job, (
     ORDER BY place LIMIT 1)
 FROM dibs_steps AS stalled WHERE job {IDS}
 """
+# A released job no longer waits, even if one of its inputs was replayed.
 UNFINISHED_INPUTS = f"""
-WITH RECURSIVE above (id) AS (
-    SELECT job FROM dibs_steps WHERE job {IDS} AND state IN ('pending', 'stalled')
+WITH RECURSIVE above (id, state) AS (
+    SELECT job, state FROM dibs_steps WHERE job {IDS}
     UNION
-    SELECT input FROM above CROSS JOIN dibs_inputs AS edge
-    WHERE edge.job = above.id AND (SELECT state {_OF_INPUT}) IN ('pending', 'ready', 'released', 'stalled')
+    SELECT input, (SELECT step.state {_OF_INPUT}) FROM above CROSS JOIN dibs_inputs AS edge
+    WHERE above.state IN ('pending', 'stalled') AND edge.job = above.id
 )
-SELECT id FROM above
+SELECT id FROM above WHERE state IN ('pending', 'ready', 'released', 'stalled')
 """
 WAITS_FOR = """
 SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
@@ -90,11 +93,10 @@ SET_STEP = f"UPDATE dibs_steps SET {_SET} WHERE job = ?1"
 SET_END = f"""
 UPDATE dibs_steps SET {_SET}, detail = ?{len(STEP_COLUMNS) + 1}, result = ?{len(STEP_COLUMNS) + 2} WHERE job = ?1
 """
-ADD_INPUT = insert_into("dibs_inputs", ("job", "place", "input", "must_succeed", "needs_result"))
+ADD_INPUT = insert_into("dibs_inputs", INPUT_COLUMNS)
 ADD_CALL = insert_into("dibs_step_calls", ("job", "call"))
-COUNT_FLOW = """
-INSERT INTO dibs_flows AS known (flow, namespace, steps, unfinished, pending, stalled, changed)
-VALUES (?, ?, ?, ?, ?, ?, ?)
+COUNT_FLOW = f"""
+INSERT INTO dibs_flows AS known ({", ".join(FLOW_COLUMNS)}) VALUES (?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (flow) DO UPDATE SET
     steps = known.steps + excluded.steps, unfinished = known.unfinished + excluded.unfinished,
     pending = known.pending + excluded.pending, stalled = known.stalled + excluded.stalled,

@@ -37,12 +37,20 @@ _PARAMETERS = re.compile(
 )
 
 
+class ByColumns(str):
+    """A replacement for a statement of `executemany`. It runs once, with an array for each parameter."""
+
+    __slots__ = ()
+
+
 class Bound(NamedTuple):
     """A statement for the server."""
 
     text: bytes
     #: For each `$n`, the index or name of its value, and whether that is a JSON list.
     sources: tuple[tuple[int | str, bool], ...]
+    #: See `ByColumns`.
+    takes_columns: bool
 
     def encode(self, parameters: Sequence[Any] | Mapping[str, Any]) -> Values:
         """Return the parameters for libpq. Unused ones are ignored."""
@@ -117,7 +125,8 @@ def bind(statement: str, schema: str) -> Bound:
         number = numbers.setdefault((source, bool(found["list"])), len(numbers) + 1)
         return f"${number}" if found["single"] else f"<> ALL(${number})" if found["negated"] else f"= ANY(${number})"
 
-    return Bound(qualify(_PARAMETERS.sub(replace, statement), schema).encode(), tuple(numbers))
+    text = qualify(_PARAMETERS.sub(replace, statement), schema).encode()
+    return Bound(text, tuple(numbers), isinstance(statement, ByColumns))
 
 
 def storable(value: str) -> bytes:

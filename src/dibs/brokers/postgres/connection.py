@@ -155,6 +155,8 @@ class PostgresConnection:
     def executemany(self, statement: str, parameters: Iterable[Any], /) -> Cursor:
         """Queue a statement once for each set of parameters."""
         bound, cursor = self._bind(statement), Cursor(self)
+        if bound.takes_columns and (parameters := list(parameters)):
+            parameters = [list(zip(*parameters, strict=True))]
         self._queued += [(bound.text, bound.encode(each), cursor) for each in parameters]
         return cursor
 

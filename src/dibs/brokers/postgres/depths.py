@@ -12,16 +12,17 @@ from collections.abc import Collection, Generator, Iterator
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.tables import history
 from dibs.brokers.tables.history import Begun
+from dibs.brokers.tables.queries import STALLED
 
 #: The ready jobs that one statement counts, which takes about 10 ms, and the seconds between two.
 _SLICE, _PAUSE = 50_000, 0.2
 
 # Served by dibs_ready, in its order, and by dibs_delayed.
-_FIRST = """
+_FIRST = f"""
 SELECT (SELECT count(*) FROM (
             SELECT FROM dibs_states WHERE state = 0 AND queue = ?1 ORDER BY lane DESC, xid, seq LIMIT ?2) AS ready),
-       (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1)
-"""
+       (SELECT count(*) FROM dibs_states WHERE state = 1 AND queue = ?1 AND due IS DISTINCT FROM {STALLED})
+"""  # noqa: S608 -- of constants
 _NEXT_LANE = "SELECT max(lane) FROM dibs_states WHERE state = 0 AND queue = ? AND lane < ?"
 _REST = "FROM dibs_states WHERE state = 0 AND queue = ? AND lane = ? AND (xid, seq) > (CAST(? AS xid8), ?)"
 _END_OF_SLICE = f"SELECT CAST(xid AS text) AS place, seq {_REST} ORDER BY xid, seq OFFSET ? LIMIT 1"

@@ -19,7 +19,7 @@ from dibs.brokers.postgres.binding import storable
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
-from dibs.brokers.tables.queries import PARKED
+from dibs.brokers.tables.queries import PARKED, STALLED
 from dibs.errors import MessageTooLarge, UsageError
 from dibs.model.message import new_id
 from dibs.model.selection import visible_tags
@@ -144,7 +144,7 @@ def batches(jobs: Sequence[_Job]) -> Iterator[str]:
 
 
 def _parked(row: rows.JobRow) -> rows.JobRow:
-    return msgspec.structs.replace(row, state=rows.DELAYED, due=PARKED + max(0, min(row.due or 0, PARKED - 1)))
+    return msgspec.structs.replace(row, state=rows.DELAYED, due=min(PARKED + max(0, row.due or 0), STALLED - 1))
 
 
 def _to_batch(jobs: Sequence[_Job]) -> _Batch:

@@ -26,6 +26,7 @@ from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.history import Begun
+from dibs.brokers.tables.queries import PENDING, STALLED
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message
@@ -39,9 +40,12 @@ _EARLIEST = -(2**63)
 _DONE, _CANCELLED, _DELETED = 4, 5, 0
 #: Keys share this many advisory locks, because the server has room for only a few thousand. Lower numbers are in use.
 _LOCKS = range(256, 512)
+#: The same for flows. A transaction with some of these shares the lock of all flows.
+_FLOW_LOCKS, _ALL_FLOWS = range(128, 256), 2
 
 _LOCK = "SELECT pg_advisory_xact_lock('dibs_meta'::regclass::oid::int, key) FROM unnest(CAST(? AS integer[])) AS key"
 _TRY_LOCK = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, ?)"
+_SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared('dibs_meta'::regclass::oid::int, ?)"
 _LOCK_JOBS = "SELECT dibs_lock_jobs_1(?)"
 _TAKEN = "SELECT id FROM dibs_calls WHERE id = ANY(?)"
 _INSERT = "SELECT dibs_insert_or_fail_1(?)"
@@ -98,6 +102,17 @@ WITH gone AS (DELETE FROM dibs_states WHERE {{}} RETURNING *),
 calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)))
 {_REMOVED}"""  # noqa: S608
 # The plus sign rules out the indexes of the states.
+_TAKE_PENDING = f"""
+WITH gone AS (
+    DELETE FROM dibs_states
+    WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY(?1)))
+        AND +state = 1 AND +due IN ({STALLED}, {PENDING})
+    RETURNING *),
+calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)) RETURNING id),
+bodies AS (DELETE FROM dibs_bodies WHERE job = ANY(ARRAY(SELECT id FROM calls)))
+SELECT {rows.columns(rows.JobRow)}
+FROM gone, LATERAL (SELECT * FROM dibs_calls WHERE seq = gone.seq LIMIT 1) AS call ORDER BY gone.seq
+"""  # noqa: S608
 _CANCEL = f"""
 WITH gone AS (
     DELETE FROM dibs_states
@@ -211,6 +226,14 @@ class PostgresJobTable(JobTable):
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
         """See `JobTable.lock_jobs`."""
         return set(connection.execute(_LOCK_JOBS, (list(ids),)).fetchone()[0])
+
+    def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
+        """See `JobTable.lock_flows`. The order of locks is: a worker's row, flows, and then all others."""
+        if flows is None:
+            connection.execute(_LOCK, ([_ALL_FLOWS],))
+        elif flows:
+            connection.execute(_SHARE_LOCK, (_ALL_FLOWS,))
+            connection.execute(_LOCK, (sorted({_lock_number(flow, _FLOW_LOCKS) for flow in flows}),))
 
     def is_duplicate(self, fault: Exception) -> bool:
         """See `JobTable.is_duplicate`."""
@@ -327,6 +350,10 @@ class PostgresJobTable(JobTable):
         """See `JobTable.requeue_worker`."""
         return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)))
 
+    def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
+        """See `JobTable.take_pending`."""
+        return [rows.shift(rows.JobRow(*row), -self.skew) for row in connection.execute(_TAKE_PENDING, (list(ids),))]
+
     def cancel_requested(self, connection: Connection) -> list[Removed]:
         """See `JobTable.cancel_requested`."""
         return list(starmap(Removed, connection.execute(_CANCEL, (self.now(), PRIVATE_NOTE))))
@@ -396,5 +423,5 @@ class PostgresJobTable(JobTable):
             self._pruned = dict.fromkeys(self._pruned, _EARLIEST)
 
 
-def _lock_number(key: str) -> int:
-    return _LOCKS[zlib.crc32(key.encode(errors="replace")) % len(_LOCKS)]
+def _lock_number(key: str, locks: range = _LOCKS) -> int:
+    return locks[zlib.crc32(key.encode(errors="replace")) % len(locks)]

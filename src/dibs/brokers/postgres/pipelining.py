@@ -18,11 +18,15 @@ from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
 from dibs.brokers.sql.transitions import Transaction
 from dibs.errors import BrokerError
+from dibs.model.headers import FLOW
 from dibs.model.message import Delivery
+from dibs.outcome import FannedOut
 
 #: Seconds for which claims go on without a look into all queues. A unique or limited job, or one that no notification
 #: announced, can wait that long behind a stream of plain jobs.
 _LOOK_LASTS = 0.1
+# A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
+_KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
 
 
 class PipeliningConsumer(SqlConsumer):
@@ -99,7 +103,14 @@ class PipeliningConsumer(SqlConsumer):
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:
         if self.settles_at_once and is_plain(outcomes):
             return self._settling_at_once()
-        return super()._settling(outcomes)
+        return self._settling_in_transaction(outcomes)
+
+    @contextmanager
+    def _settling_in_transaction(self, outcomes: Settled) -> Iterator[Transaction]:
+        with super()._settling(outcomes) as changing:
+            if any(FLOW in each.message.headers or isinstance(outcome, FannedOut) for each, outcome in outcomes):
+                self._connection.execute(_KEEP_WORKER, (self._session.id,))
+            yield changing
 
     @contextmanager
     def _settling_at_once(self) -> Iterator[Transaction]:

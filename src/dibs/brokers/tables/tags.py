@@ -22,7 +22,7 @@ _NEWEST = 10_000
 #: as many.
 _TOP, _GROWTH = 256, 16
 
-_INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, ?)"
+INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, ?)"
 # Served by dibs_tags_of.
 _REMOVE = "DELETE FROM dibs_tags WHERE job IN (SELECT value FROM json_each(?))"
 _REMOVE_ORPHANS = _REMOVE + " AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"  # noqa: S608
@@ -77,7 +77,7 @@ def store(connection: Connection, tags: Mapping[str, Mapping[str, str]]) -> None
     if tags:
         remove(connection, tags)
         rows = [(job, name, text.encode()) for job, own in tags.items() for name, text in own.items()]
-        connection.executemany(_INSERT, rows)
+        connection.executemany(INSERT, rows)
 
 
 def remove(connection: Connection, ids: Collection[str]) -> None:

@@ -5,7 +5,9 @@ They have only lookups by key. If the statistics date from empty tables, a join 
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.sql import cancels, runs
+from dibs.brokers.tables import tags
 
 _FIND = """
 SELECT id, state, coalesce(receipt, 0) FROM json_array_elements_text(CAST(?1 AS json)) AS wanted,
@@ -26,5 +28,14 @@ FROM (SELECT seq, started FROM dibs_states WHERE state = 2 AND receipt BETWEEN ?
      AS held, LATERAL (SELECT id, attempt FROM dibs_calls WHERE seq = held.seq LIMIT 1) AS call
 WHERE started IS NOT NULL
 """
+_ADD_TAGS = ByColumns("""
+INSERT INTO dibs_tags (job, name, text) SELECT * FROM unnest(CAST(? AS text[]), CAST(? AS text[]), CAST(? AS bytea[]))
+""")
 
-REPLACED = {cancels.FIND: _FIND, cancels.END: _END, cancels.HELD: _HELD, runs.ADD_LOST: _ADD_LOST}
+REPLACED = {
+    cancels.FIND: _FIND,
+    cancels.END: _END,
+    cancels.HELD: _HELD,
+    runs.ADD_LOST: _ADD_LOST,
+    tags.INSERT: _ADD_TAGS,
+}

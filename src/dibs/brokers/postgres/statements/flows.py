@@ -1,0 +1,61 @@
+"""PostgreSQL's versions of the statements on flows: rows are written by the batch, and joins are lookups by key."""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+from dibs.brokers.flows import statements
+from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
+from dibs.brokers.postgres.binding import ByColumns
+
+_TEXTS = {"job", "flow", "namespace", "state", "task", "queue", "cause", "detail", "input"}
+_ENDED_COLUMNS = (*STEP_COLUMNS, "detail", "result")
+_OF_INPUT = "LATERAL (SELECT * FROM dibs_steps WHERE job = edge.input LIMIT 1) AS step"
+
+
+def _rows(columns: tuple[str, ...]) -> str:
+    """Return the rows of one array for each column."""
+    types = ("text" if name in _TEXTS else "bytea" if name == "result" else "bigint" for name in columns)
+    return f"unnest({', '.join(f'CAST(? AS {name}[])' for name in types)})"
+
+
+def _setting(columns: tuple[str, ...]) -> str:
+    """Return the end of an insert that updates. Unlike a join with the rows, it always uses the primary key."""
+    changed = (name for name in columns if name not in {"job", "flow"})
+    return f"ON CONFLICT (job) DO UPDATE SET {', '.join(f'{name} = excluded.{name}' for name in changed)}"
+
+
+_ADD_STEPS = f"INSERT INTO dibs_steps ({', '.join(_ENDED_COLUMNS)}) SELECT * FROM {_rows(_ENDED_COLUMNS)}"
+_SET_STEPS = f"""
+INSERT INTO dibs_steps ({statements.STEP}, detail) SELECT *, '' FROM {_rows(STEP_COLUMNS)} {_setting(STEP_COLUMNS)}
+"""
+_ADD_INPUTS = f"""
+INSERT INTO dibs_inputs ({", ".join(statements.INPUT_COLUMNS)}) SELECT * FROM {_rows(statements.INPUT_COLUMNS)}
+"""
+_COUNT_FLOWS = statements.COUNT_FLOW.replace(
+    "VALUES (?, ?, ?, ?, ?, ?, ?)", f"SELECT * FROM {_rows(statements.FLOW_COLUMNS)}"
+)
+
+_NEEDED_ENDS = f"""
+SELECT {statements.NEEDED_END} FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job {IDS} AND needs_result = 1
+"""
+_UNFINISHED_INPUTS = statements.UNFINISHED_INPUTS.replace(
+    "dibs_inputs AS edge", "LATERAL (SELECT job, input FROM dibs_inputs WHERE job = above.id OFFSET 0) AS edge"
+)
+_WAITS_FOR = f"SELECT step.job, task, state FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job = ? ORDER BY place"
+_NEEDED_BY = """
+SELECT step.job, task, state FROM (SELECT job FROM dibs_inputs WHERE input = ? OFFSET 0) AS edge,
+    LATERAL (SELECT * FROM dibs_steps WHERE job = edge.job LIMIT 1) AS step
+ORDER BY edge.job
+"""
+
+REPLACED = {
+    statements.ADD_STEP: ByColumns(_ADD_STEPS),
+    statements.SET_STEP: ByColumns(_SET_STEPS),
+    statements.SET_END: ByColumns(f"{_ADD_STEPS} {_setting(_ENDED_COLUMNS)}"),
+    statements.ADD_INPUT: ByColumns(_ADD_INPUTS),
+    statements.COUNT_FLOW: ByColumns(_COUNT_FLOWS),
+    statements.NEEDED_ENDS: _NEEDED_ENDS,
+    statements.UNFINISHED_INPUTS: _UNFINISHED_INPUTS,
+    statements.WAITS_FOR: _WAITS_FOR,
+    statements.NEEDED_BY: _NEEDED_BY,
+}
