@@ -25,11 +25,12 @@ from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, 
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
-from dibs.brokers.rabbitmq.queues.topology import GATE, LOST, Names, Topology
+from dibs.brokers.rabbitmq.queues.topology import FLOWS, GATE, LOST, Names, Topology
 from dibs.brokers.rabbitmq_options import Retention, read_retention
-from dibs.errors import BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
+from dibs.errors import AccessRefused, BadOption, BrokerUnavailable, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model import limits
 from dibs.model.facts import Facts
+from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
 from dibs.model.selection import EVERY, Selection
@@ -116,13 +117,22 @@ class RabbitBroker:
         """Hand messages over. See `Broker.send`. A move turns `merges` off."""
         if not messages:
             return
+        has_flows = False
         for message in messages:
             if message.headers:
                 limits.check_headers(message)
+                has_flows |= FLOW in message.headers
         producer = self._producer()
-        batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
-        is_gated = GATE in batch.queues
-        self._known |= batch.queues - {GATE} if is_gated else batch.queues
+        if has_flows:
+            from dibs.brokers.rabbitmq.queues.flow_batch import add_flows, split_flows  # noqa: PLC0415
+
+            messages, flows = split_flows(messages)
+            batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
+            add_flows(batch, flows, self._names, reply_to=self.reply_queue, has_ledger=self._has_ledger)
+        else:
+            batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
+        is_gated = has_flows or GATE in batch.queues
+        self._known |= batch.queues - {GATE, FLOWS} if is_gated else batch.queues
         self._check_sizes(batch, producer)
         if self._has_ledger:
             batch.records = enqueued_by(messages, producer.journal.withdrawn)
@@ -197,11 +207,17 @@ class RabbitBroker:
 
     def replay(self, queue: str, selection: Selection = EVERY) -> int:
         """Put dead letters back into their queue. See `Broker.replay`."""
-        return self._dead_letters(queue).replay(self.gate.with_merged(selection))
+        count = self._dead_letters(queue).replay(self.gate.with_merged(selection))
+        if selection.ids and not count and self._has_ledger and self._has_flows():
+            for job_id, ending in self.ledger.endings(selection.ids).items():
+                if ending.reason == "dependency":
+                    raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
+        return count
 
     def drop(self, queue: str, selection: Selection) -> int:
         """Delete these dead letters for good."""
-        if selection == EVERY and queue != LOST:  # what lies there belongs to other queues
+        # The letters in `LOST` belong to other queues, and the flow of a letter must learn that it is dropped.
+        if selection == EVERY and queue != LOST and not self._has_flows():
             count = self._purge(queue, self._names.dead(queue))
             self._record(Dropped(None, queue, now_ms()))
             return count
@@ -370,14 +386,24 @@ class RabbitBroker:
 
     def _count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], bool]:
         """Return the due gated jobs by queue, and False if a consumer here must wait for the owner's count."""
-        if (counts := self.gate.ready_counts()) is not None and not counts:
-            return {}, True
         consumers = [consumer for consumer in self._consumers if not consumer.is_closed]
+        is_exact = not any(consumer.is_logging for consumer in consumers)
+        if (counts := self.gate.ready_counts()) is not None and not counts:
+            return {}, is_exact
         for consumer in consumers:
             consumer.use_gate()  # with `ledger=off` it may not have found the gate yet
         if counts is not None:
-            return counts, True
+            return counts, is_exact
         return ({}, False) if consumers else (self.gate.estimate_ready(queues), True)
+
+    def _has_flows(self) -> bool:
+        """Tell whether the namespace has a log of flows. A user that may not ask must assume so."""
+        producer = self._producer()
+        depth = partial(producer.topology.probe.depth, name=self._names.flow_log)
+        try:
+            return producer.link.run(depth, self._timeout, "looking for flows") is not None
+        except AccessRefused:
+            return True
 
     def _read_control(self) -> frozenset[str]:
         """Follow the control stream, and return the paused queues."""

@@ -10,7 +10,7 @@ from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
-from dibs.brokers.rabbitmq.queues.batch import batch_of
+from dibs.brokers.rabbitmq.queues.flow_batch import drop_batch, replay_batch
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms
@@ -71,7 +71,7 @@ class DeadQueue:
                     at = now_ms()  # later outcomes belong to the replay
                     messages = [wire.without_history(received.message, at) for _, received in chosen.values()]
                     self._revoke(messages)
-                    self._producer().publish(batch_of(messages, self._names), self._timeout)
+                    self._producer().publish(replay_batch(messages, self._names), self._timeout)
                     for queue, ids in _by_queue(received for _, received in chosen.values()):
                         self._record(Replayed(ids, queue, at))
                     scan.delete([hold for hold, _ in chosen.values()])
@@ -84,11 +84,14 @@ class DeadQueue:
             self._producer().link.run(revoke, self._timeout, "checking for cancel requests")
 
     def drop(self, selection: Selection) -> int:
-        """Delete the selected dead letters."""
+        """Delete the selected dead letters. Members of flows are cancelled first, so no stalled job is left."""
         count = 0
         with self._scan(deletes=True) as scan:
             for batch in scan.batches():
                 chosen = [(hold, received) for hold, received in batch if selection.fits(received.letter)]
+                cancels = drop_batch([received.message for _, received in chosen], self._names)
+                if cancels.envelopes:
+                    self._producer().publish(cancels, self._timeout)
                 scan.delete([hold for hold, _ in chosen])
                 for queue, ids in _by_queue(received for _, received in chosen):
                     self._record(Dropped(ids, queue, now_ms()))

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import os
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,7 @@ from dibs.brokers.rabbitmq.gate.health import GateHealth
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
@@ -49,6 +50,8 @@ class GatedConsumer(RabbitConsumer):
         self._reservation = Reservation()
         self._is_reserving = False
         self.uses_gate = False
+        #: The deliveries whose outcomes may not have reached the log of flows, oldest first.
+        self._unlogged: deque[HeldMessage] = deque()
         super().__init__(
             receiver, names=context.names, handover_timeout=context.timeout, start_scheduler=start_scheduler
         )
@@ -61,6 +64,11 @@ class GatedConsumer(RabbitConsumer):
         if not self.uses_gate:
             self.uses_gate = True
             self._mailbox.wake()
+
+    @property
+    def is_logging(self) -> bool:
+        """Whether an outcome that may release further jobs is on its way to the log of flows. Thread-safe."""
+        return not all(map(_is_logged, self._unlogged.copy()))
 
     def declare_limits(self, limits: Mapping[str, int]) -> None:
         """Join the gate with these limits. See `Consumer.declare_limits`."""
@@ -110,6 +118,12 @@ class GatedConsumer(RabbitConsumer):
         finally:
             participant.close()
 
+    def _on_flow_outcome(self, hold: HeldMessage) -> None:
+        self.use_gate()
+        while self._unlogged and _is_logged(self._unlogged[0]):
+            self._unlogged.popleft()
+        self._unlogged.append(hold)
+
     def _dispatch(
         self,
         done: Sequence[HeldMessage],
@@ -154,3 +168,8 @@ class GatedConsumer(RabbitConsumer):
                     self.use_gate()
                     return
             await asyncio.sleep(_SEARCH.delay_after(attempt))
+
+
+def _is_logged(hold: HeldMessage) -> bool:
+    """Tell whether a settled delivery is acknowledged, lost, or reported as ended."""
+    return hold.is_forgotten if isinstance(hold, GatedReceipt) else hold.is_over and hold.session is None

@@ -1,6 +1,7 @@
 """A worker's gated jobs, from the owner's order to the report of their end.
 
-An end is reported after its retry or dead letter, its ledger entry and its `on_dead` jobs are confirmed.
+An end is reported after its retry or dead letter, its ledger entry, its `on_dead` jobs and its record in the log of
+flows are confirmed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from dibs.brokers.rabbitmq.gate.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Order
 from dibs.brokers.rabbitmq.gate.reporter import Reporter
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, key_of
+from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.outcomes import OutcomeWriter
 from dibs.brokers.rabbitmq.queues.republisher import Republisher
@@ -33,13 +34,6 @@ from dibs.model.message import Delivery, now_ms
 _HINT_LIFETIME = 2 * TICK
 #: Seconds after which an outcome is stored although no owner has confirmed that its run is over.
 _OVER_TIMEOUT = 5.0
-
-
-class GatedReceipt(HeldMessage):
-    """The receipt of a gated job. It has no session, because the owner holds the message."""
-
-    __slots__ = ()
-    is_gated = True
 
 
 class Participant:
@@ -58,9 +52,11 @@ class Participant:
         self._room = self._reported_room = 0
         self._declared = Offer()
         self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
-        self._receipts: dict[str, HeldMessage] = {}
+        self._receipts: dict[str, GatedReceipt] = {}
         #: The outcomes that wait for `Order.over`, by token. Otherwise a call made after `result()` could be skipped.
         self._withheld: dict[str, asyncio.TimerHandle] = {}
+        #: The receipts whose ends share one message to the log of flows, by the stand-in that publishes it.
+        self._joined: dict[HeldMessage, list[HeldMessage]] = {}
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance)
         self._outcomes = OutcomeWriter(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
@@ -116,7 +112,7 @@ class Participant:
         queues = [queue for queue in self._queues if queue not in self._context.control.paused]
         with self._lock:
             self._reported_room = self._room
-            return replace(self._declared, queues=queues, room=self._room)
+            return replace(self._declared, queues=queues, room=self._room, flows=True)
 
     def on_connection(self, *, is_open: bool) -> None:
         """See `Recipient.on_connection`."""
@@ -187,7 +183,7 @@ class Participant:
                 self._store_withheld(list(self._withheld))
             await self._republisher.finish()
             await self._outcomes.finish()
-            await self._republisher.finish()  # the follow-ups of dead letters
+            await self._republisher.finish()  # the follow-ups of dead letters, and the ends of members
         finally:
             self._republisher.give_up()
         await self.reporter.leave(connection)
@@ -225,15 +221,20 @@ class Participant:
         self._advance_all(self._receipts[token] for token in due)
 
     def _advance(self, receipt: HeldMessage) -> None:
-        self._advance_all([receipt])
+        receipts = self._joined.pop(receipt, [receipt])
+        for each in receipts:
+            each.replacement = None
+        self._advance_all(receipts)
 
     def _advance_all(self, receipts: Iterable[HeldMessage]) -> None:
         """Take the next step of each outcome. The step's confirm calls this method again."""
-        unrecorded = []
+        unrecorded, ends = [], []
         for receipt in receipts:
             if receipt.replacement is None and receipt.entry is None and receipt.follow_ups:
                 receipt.replacement, *receipt.follow_ups = receipt.follow_ups
-            if receipt.replacement is not None:
+            if receipt.replacement is not None and receipt.replacement.is_end:
+                ends.append(receipt)
+            elif receipt.replacement is not None:
                 self._republisher.begin(receipt)
             elif receipt.entry is not None:
                 unrecorded.append(receipt)
@@ -241,9 +242,19 @@ class Participant:
                 self._worker_state.end(self._forget(receipt))
         if unrecorded:
             self._outcomes.add(unrecorded)
+        if ends:
+            self._log_ends(ends)
+
+    def _log_ends(self, receipts: Sequence[HeldMessage]) -> None:
+        from dibs.brokers.rabbitmq.queues.flow_outcomes import join_ends  # noqa: PLC0415 -- most apps never need it
+
+        for write, joined in join_ends(receipts):
+            stand_in = HeldMessage(None)
+            stand_in.replacement, self._joined[stand_in] = write, joined
+            self._republisher.begin(stand_in)
 
     def _forget(self, receipt: HeldMessage) -> str:
-        del self._receipts[token := _token(receipt)]
+        self._receipts.pop(token := _token(receipt)).is_forgotten = True
         self.reporter.report_soon()
         return token
 

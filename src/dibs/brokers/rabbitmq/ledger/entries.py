@@ -363,7 +363,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
             word, reason, error = "dead", outcome.reason, outcome.error
             crashes = crashes if outcome.crashes is None else outcome.crashes
         case FannedOut():
-            word, latest, kind = "fanned-out", outcome.message, FanOut
+            word, latest, kind = "fan-out", outcome.message, FanOut
         case _:
             assert_never(outcome)
     if message.is_private:

@@ -99,6 +99,8 @@ class Journal:
         #: Not sent, or to be sent again.
         self._waiting: deque[JournalMessage] = deque()
         self._bytes = 0
+        #: The size of the largest `write_all` since the buffer was last empty. The buffer is larger by that much.
+        self._extra_bytes = 0
         self._lost = 0
         #: The most recently withdrawn jobs. The caller may enqueue them again.
         self.withdrawn: dict[str, None] = {}
@@ -127,6 +129,11 @@ class Journal:
     def write(self, record: JournalMessage) -> None:
         """Send a record now."""
         self._flush([record])
+
+    def write_all(self, bodies: Sequence[bytes]) -> None:
+        """Send the records of a flow now. They arrive at once, and may be more than the buffer holds."""
+        self._extra_bytes = max(self._extra_bytes, sum(map(len, bodies)))
+        self._flush(map(JournalMessage, bodies))
 
     def withdraw(self, ids: Sequence[str], queue: str) -> None:
         """Record that these announced jobs were not stored. `queue` is the queue of any of them."""
@@ -201,9 +208,10 @@ class Journal:
         if self._is_missing:
             self._pass(record)
             return
-        while self._waiting and self._bytes + len(record.body) > MOST_BYTES:
+        most_bytes = MOST_BYTES + self._extra_bytes
+        while self._waiting and self._bytes + len(record.body) > most_bytes:
             self._lose(self._waiting.popleft())
-        if self._bytes + len(record.body) > MOST_BYTES:
+        if self._bytes + len(record.body) > most_bytes:
             self._lose(record)
             return
         self._bytes += len(record.body)
@@ -293,6 +301,8 @@ class Journal:
         else:
             self._declares = self._crashes = 0
             self._bytes -= len(record.body)
+            if not self._bytes:
+                self._extra_bytes = 0
             if self._lost:
                 _log.warning("The ledger accepts records again. lost=%d", self._lost)
                 self._lost = 0

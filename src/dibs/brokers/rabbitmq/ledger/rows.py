@@ -10,7 +10,7 @@ import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Merged
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DELAYED, DONE, READY, Beginning, JobHistory
-from dibs.brokers.tables.queries import PARKED
+from dibs.brokers.tables.queries import PARKED, PENDING
 
 #: The columns of `dibs_jobs` that an index fills besides the id, in the order of `to_columns`.
 COLUMNS = (
@@ -20,7 +20,6 @@ COLUMNS = (
 _ATTRIBUTES = tuple("is_private" if name == "private" else name for name in COLUMNS)
 _all_but_state = attrgetter(*(name for name in _ATTRIBUTES if name != "state"))
 _DUE = COLUMNS.index("due")
-PENDING = 2 * PARKED - 1
 
 
 class ExtraFields(msgspec.Struct, frozen=True, array_like=True):

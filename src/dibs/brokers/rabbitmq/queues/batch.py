@@ -11,11 +11,12 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Enqueued, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Entry, Replayed
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.stamp import address_to_gate, new_stamp
 from dibs.brokers.rabbitmq.queues.topology import (
     DELAY_STEP,
+    FLOWS,
     GATE,
     HIGH_PRIORITY,
     LEVELS,
@@ -90,6 +91,17 @@ class PublishBatch:
         self.records: dict[int, bytes] = {}
         #: Whether any of those records was sent.
         self.is_told = False
+        #: The jobs of each message that holds a flow, by index, and their ledger records, which follow the confirm.
+        self.members: dict[int, list[str]] = {}
+        self.flow_records: Sequence[bytes] = ()
+
+    def add_flow(self, envelope: Envelope, members: Sequence[Message]) -> None:
+        """Add the message that holds a flow, before the batch is submitted."""
+        self.members[len(self.envelopes)] = [member.id for member in members]
+        self.envelopes.append(envelope)
+        self.states.append(PublishState.WAITING)
+        self.queues |= {FLOWS, *(member.queue for member in members)}
+        self.largest_bytes = max(self.largest_bytes, len(envelope.body))
 
     @property
     def is_stored(self) -> bool:
@@ -143,7 +155,7 @@ class PublishBatch:
                 f"{location} did not confirm {len(missing)} of {len(self.envelopes)} messages"
                 f"{f': {why}' if why else f' within {timeout:g} s.'} They may or may not be stored; "
                 "enqueue them again with the same ids.",
-                ids=[self.envelopes[index].id for index in missing],
+                ids=[each for index in missing for each in self.members.get(index, [self.envelopes[index].id])],
             )
         if why is None:
             return BrokerBusy(f"{location} accepted none of {len(missing)} messages within {timeout:g} s.")
@@ -189,21 +201,29 @@ def batch_of(
     return PublishBatch(envelopes, nonce=nonce, queues=frozenset(addresses), later=later)
 
 
-def enqueued_by(messages: Sequence[Message], withdrawn: Container[str] = ()) -> dict[int, bytes]:
+def enqueued_by(
+    messages: Sequence[Message],
+    withdrawn: Container[str] = (),
+    *,
+    also: Callable[[Message], list[Entry]] | None = None,
+) -> dict[int, bytes]:
     """Return the ledger records for these messages, each by the index of its last message.
 
     `withdrawn` has the ids that were recorded as dropped after a failed enqueue. They need a replay entry.
+    `also` returns further entries of a message.
     """
     records: dict[int, bytes] = {}
-    batch: list[Enqueued | Replayed] = []
+    batch: list[Entry] = []
     size = 0
     for index, message in enumerate(messages):
         entry = entries.enqueued(message)
         batch.append(entry)
         if message.id in withdrawn:
             batch.append(Replayed([message.id], message.queue, now_ms()))
+        if also is not None:
+            batch += also(message)
         size += len(entry.body or b"")
-        if len(batch) == _RECORD_JOBS or size > _RECORD_BYTES or index == len(messages) - 1:
+        if len(batch) >= _RECORD_JOBS or size > _RECORD_BYTES or index == len(messages) - 1:
             records[index] = entries.encode(batch)
             batch.clear()
             size = 0

@@ -9,7 +9,7 @@ import math
 import os
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, assert_never
+from typing import Any
 
 import msgspec
 
@@ -17,16 +17,16 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, replacement_of
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
-from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
-from dibs.brokers.rabbitmq.queues.wire import Death
+from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.headers import FLOW
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
 from dibs.schedules.members import Member
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -128,19 +128,31 @@ class RabbitConsumer:
                 hold.entry = entries.ended(message, outcome, self._worker, now)
                 if message.properties:
                     hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
-            match outcome:
-                case Done() | Cancelled():
-                    done.append(hold)
-                case RetryIn() | Dead():
-                    records.append((hold, self._record(message, outcome)))
-                    if isinstance(outcome, Dead):
-                        hold.follow_ups = [
-                            Replacement(each, original=message, is_new_job=self._has_ledger)
-                            for each in outcome.follow_ups
-                        ]
-                case _:
-                    assert_never(outcome)
+            is_plain = type(outcome) is Done and FLOW not in message.headers
+            if is_plain or (first := self._prepare(hold, message, outcome)) is None:
+                done.append(hold)
+            else:
+                records.append((hold, first))
         self._dispatch(done, records, released)
+
+    def _prepare(
+        self, hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut
+    ) -> Replacement | None:
+        """Set what follows the ledger entry of an outcome, and return what precedes it."""
+        if isinstance(outcome, Dead):
+            hold.follow_ups = [
+                Replacement(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups
+            ]
+        if not isinstance(outcome, FannedOut) and (FLOW not in message.headers or not _is_member(message)):
+            return None if isinstance(outcome, Done | Cancelled) else replacement_of(message, outcome, self._worker)
+        from dibs.brokers.rabbitmq.queues import flow_outcomes  # noqa: PLC0415 -- most apps never need it
+
+        first = flow_outcomes.prepare(hold, message, outcome, self._worker)
+        self._on_flow_outcome(hold)
+        return first
+
+    def _on_flow_outcome(self, hold: HeldMessage) -> None:
+        """Called before an outcome is written to the log of flows."""
 
     def _dispatch(
         self,
@@ -208,20 +220,17 @@ class RabbitConsumer:
         except BrokerError:
             pass  # closing the connection requeues the deliveries
 
-    def _record(self, message: Message, outcome: RetryIn | Dead) -> Replacement:
-        match outcome:
-            case RetryIn(delay=delay, message=again):
-                due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 else None
-                return Replacement(msgspec.structs.replace(again, due=due), original=message)
-            case Dead(reason=reason, error=error, crashes=crashes):
-                dead = message if crashes is None else msgspec.structs.replace(message, crashes=crashes)
-                return Replacement(dead, Death(reason, error, now_ms(), self._worker), original=message)
-
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise DibsError("This consumer belongs to the parent process. Call consume() again after a fork.")
         if self.is_closed:
             raise DibsError("This consumer is closed.")
+
+
+def _is_member(message: Message) -> bool:
+    from dibs.model.flows import membership_of  # noqa: PLC0415 -- most apps never need it
+
+    return membership_of(message.headers) is not None
 
 
 def _noted(message: Message, note: Note, worker: str, now: int) -> Noted | Interrupted:

@@ -7,16 +7,18 @@ is also the delivery's receipt.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, dead_letter_batch, enqueued_by
-from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.brokers.rabbitmq.queues.topology import LONGEST_DELAY, Names
 from dibs.brokers.rabbitmq.queues.wire import Death
-from dibs.model.message import Message
+from dibs.errors import MessageTooLarge
+from dibs.model.message import Message, now_ms
+from dibs.outcome import Dead, RetryIn
 
 #: Identifies a message: queue, job id, attempt, crashes and `dibs-put`.
 Key = tuple[str, str, int, int, str]
@@ -44,6 +46,10 @@ class Replacement(msgspec.Struct, frozen=True):
     is_new_job: bool = False
     #: For the retry of a gated job: the token that it replaces.
     retried: str | None = None
+    #: It records the end of a flow's member, so it may share a message with other ends.
+    is_end: bool = False
+    #: Returns what to publish instead if the server refuses its size.
+    on_too_large: Callable[[HeldMessage, MessageTooLarge], Replacement] | None = None
 
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes it."""
@@ -53,6 +59,17 @@ class Replacement(msgspec.Struct, frozen=True):
                 batch.records = enqueued_by([self.message])
             return batch
         return dead_letter_batch(self.message, self.death, names)
+
+
+def replacement_of(message: Message, outcome: RetryIn | Dead, worker: str) -> Replacement:
+    """Return the retry or the dead letter of a message. `worker` is `host:pid`."""
+    match outcome:
+        case RetryIn(delay=delay, message=again):
+            due = now_ms() + round(min(delay, LONGEST_DELAY) * 1000) if delay > 0 else None
+            return Replacement(msgspec.structs.replace(again, due=due), original=message)
+        case Dead(reason=reason, error=error, crashes=crashes):
+            dead = message if crashes is None else msgspec.structs.replace(message, crashes=crashes)
+            return Replacement(dead, Death(reason, error, now_ms(), worker), original=message)
 
 
 class HeldMessage:
@@ -94,7 +111,25 @@ class HeldMessage:
         self.entry: Ended | None = None
         self.reply_to: str | None = None
         #: The jobs of `on_dead`. They are published after the ledger's entry, so that they find the job dead.
+        #: The end of a flow's member follows them.
         self.follow_ups: Sequence[Replacement] = ()
+
+    @property
+    def is_from_log(self) -> bool:
+        """Whether the owner took the job from the log of flows. Its token is then `ID/VERSION`."""
+        return self.is_gated and self.key is not None and "/" in self.key[-1]
+
+
+class GatedReceipt(HeldMessage):
+    """The receipt of a gated job. It has no session, because the owner holds the message."""
+
+    __slots__ = ("is_forgotten",)
+    is_gated = True
+
+    def __init__(self, key: Key | None) -> None:
+        super().__init__(key)
+        #: The worker's reports no longer hold it.
+        self.is_forgotten = False
 
 
 class ChannelSession:

@@ -327,6 +327,8 @@ class Producer:
             return
         if batch.is_stored:
             self._finish(batch)
+            if batch.flow_records:
+                self.journal.write_all(batch.flow_records)
             return
         if PublishState.RETURNED in batch.states:
             text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(batch.queues))}."

@@ -14,6 +14,7 @@ from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.errors import MessageTooLarge
 from dibs.model.backoff import Backoff
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -122,6 +123,9 @@ class Republisher:
         elif hold in self._waiting and hold.replacement is not None and hold.replacement.is_optional:
             self._done_waiting(hold)
             self._on_skipped(hold)
+        elif isinstance(batch.error, MessageTooLarge) and hold.replacement and hold.replacement.on_too_large:
+            hold.replacement = hold.replacement.on_too_large(hold, batch.error)
+            self._again(hold)
         elif hold in self._waiting:
             self._on_refused(hold, batch)
 
