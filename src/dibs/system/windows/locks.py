@@ -50,7 +50,7 @@ def _lock(descriptor: int, flags: int) -> bool:
 def unlock(descriptor: int) -> None:
     """Release the lock, if it is held."""
     is_done = _unlock_file(msvcrt.get_osfhandle(descriptor), _OFFSET, 0, 1, 0)
-    if not is_done and ctypes.get_last_error() != _NOT_LOCKED:
+    if not is_done and ctypes.get_last_error() not in {_NOT_LOCKED, _LOCK_VIOLATION}:  # Wine gives the second
         raise last_error()
 
 
