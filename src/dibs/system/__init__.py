@@ -9,6 +9,7 @@ from the rest of dibs.
     files, mounts, locks     private and durable files, their file systems, and locks that end with their process
     synced_folders           the folders of OneDrive, iCloud Drive and the like
     polling, fifos           wake-ups within a process and between processes
+    waits                    long waits that Ctrl-C can interrupt
     children, parent         a supervisor's side of a child process, and the child's side
     signals, state           signals, and the kernel's state that a job can change
     processes, cpus          facts, each of which may be unknown

@@ -1,0 +1,39 @@
+"""A long wait ends at its timeout, and Ctrl-C interrupts it."""
+
+import signal
+import sys
+import threading
+from concurrent.futures import Future
+from types import SimpleNamespace
+
+import pytest
+
+from dibs.job import _is_done
+from dibs.system.waits import slices
+
+
+@pytest.mark.parametrize("timeout", [0, 0.05, 3])
+def test_the_slices_of_a_wait_add_up_to_its_timeout(monkeypatch, timeout):
+    taken = []
+    monkeypatch.setattr("dibs.system.waits.time", SimpleNamespace(monotonic=lambda: sum(taken)))
+
+    for seconds in slices(timeout):
+        taken.append(seconds)  # noqa: PERF402 -- the clock reads the list meanwhile
+
+    assert taken
+    assert sum(taken) == pytest.approx(timeout)
+
+
+if sys.platform == "win32":
+
+    def test_ctrl_c_interrupts_the_wait_for_a_result():
+        result = Future()
+        rescue = threading.Timer(20, result.set_result, [None])
+        rescue.start()
+
+        with pytest.raises(KeyboardInterrupt):
+            threading.Timer(0.2, signal.raise_signal, [signal.SIGINT]).start()
+            _is_done(result, None)
+
+        rescue.cancel()
+        assert not result.done()
