@@ -444,9 +444,14 @@ def _pauses() -> Iterator[float]:
 
 
 def _is_done(waiting: Future[Ending | None], timeout: float | None) -> bool:
-    with suppress(TimeoutError):  # if it is the future's own error, reading the result raises it again
-        waiting.result(timeout)
-    return waiting.done()
+    from dibs.system.waits import slices  # noqa: PLC0415 -- `import dibs` must not load it
+
+    for seconds in slices(timeout):
+        with suppress(TimeoutError):  # if it is the future's own error, reading the result raises it again
+            waiting.result(seconds)
+        if waiting.done():
+            return True
+    return False
 
 
 def _check_timeout(timeout: float | None) -> float | None:
