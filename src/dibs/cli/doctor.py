@@ -215,12 +215,14 @@ def _as_json(scene: DoctorSnapshot, findings: list[Finding]) -> dict[str, Any]:
 
 
 def _show(scene: DoctorSnapshot, findings: list[Finding]) -> None:
+    from dibs.system.shell import user_shell  # noqa: PLC0415
+
     print(f"{scene.facts.location}  {scene.facts.server}")
     for left_out in scene.facts.not_asked:
         print(f"not checked: {visible(left_out)}")
     for finding in findings:
         print(f"\n{finding.severity}: {visible(finding.what)}  [{finding.name}]")
         print(f"   why: {visible(finding.why)}")
-        print(f"   fix: {visible(finding.mend)}")
+        print(f"   fix: {visible(user_shell().comment.join(finding.mend.rsplit('  # ', 1)))}")
     if not findings:
         print("nothing wrong")

@@ -6,7 +6,6 @@ from __future__ import annotations
 import datetime as dt
 import functools
 import logging
-import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, cast
@@ -24,6 +23,7 @@ from dibs.django.checks import check_backend
 from dibs.django.registry import app_for
 from dibs.django.results import Result, new_result, read_result, update
 from dibs.django.runs import CURRENT_RUN
+from dibs.text.commands import shell
 
 log = logging.getLogger("dibs.producer")
 
@@ -86,7 +86,7 @@ class DibsBackend(BaseTaskBackend):
         adapted = self._app.adapt(task)
         if not self.queues and task.queue_name not in self._app.queue_names:
             self._app.add_queues([task.queue_name])
-            worker = shlex.join(["dibs", "worker", f"--backend={self.alias}", f"--queue={task.queue_name}"])
+            worker = shell("dibs", "worker", f"--backend={self.alias}", f"--queue={task.queue_name}")
             log.warning("no task declares this queue; add it to QUEUES, or run: python manage.py %s", worker)
         options = job_options(
             task, self._app.django_tasks[adapted.name], bound_keywords(adapted.function, args, kwargs)

@@ -72,15 +72,7 @@ def _django(app: object) -> Mapping[str, Any] | None:
 
 
 def shell(*words: str) -> str:
-    """Return a command line of any program."""
-    return " ".join(map(_quote, words))
+    """Return a command line of any program, for the user's shell."""
+    from dibs.system.shell import user_shell  # noqa: PLC0415 -- keeps `import dibs` light
 
-
-def _quote(word: str) -> str:
-    import shlex  # noqa: PLC0415 -- keeps `import dibs` light
-
-    if word.isprintable():
-        return shlex.quote(word)
-    # A control character would steer the terminal, and would not survive copying.
-    plain = set(range(32, 127)) - set(b"'\\!")
-    return "$'" + "".join(chr(byte) if byte in plain else f"\\{byte:03o}" for byte in os.fsencode(word)) + "'"
+    return user_shell().join(words)

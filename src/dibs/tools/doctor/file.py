@@ -6,7 +6,9 @@ from collections.abc import Iterator
 
 from dibs.model.facts import FileFacts, StoreFacts
 from dibs.model.url import of_file
+from dibs.system.files import HAS_MODES
 from dibs.system.identity import user_id
+from dibs.system.shell import find_users, user_shell
 from dibs.text.commands import shell, url_setting
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
@@ -152,12 +154,14 @@ def _files(store: StoreFacts) -> Iterator[Finding]:
             severity="note",
             what=f"{copy} is a backup of the database from before a schema upgrade.",
             why="It is needed only to roll back to the older version of dibs.",
-            mend=f"rm {shell(copy)}",
+            mend=shell(user_shell().remove, copy),
         )
 
 
 def _grant(file: FileFacts) -> str:
     """Return how this user gets access to a file."""
+    if not HAS_MODES:
+        return shell("attrib", "-R", f"{file.path}*")
     if file.owner == user_id():
         return f"chmod u+rwX {shell(file.path)}*"  # SQLite creates -wal and -shm with the mode of the database
     if file.owner == 0:
@@ -200,7 +204,7 @@ def _wal(store: StoreFacts) -> Iterator[Finding]:
             severity="warning",
             what=f"{(store.wal_backlog_bytes or 0) // _MIB} MiB of the WAL are not in the database yet.{who}",
             why="An open transaction blocks checkpoints, so the WAL grows and reads slow down.",
-            mend=(f"ps -p {pids.replace(' ', '')}" if pids else f"lsof {shell(store.path)}")
+            mend=(f"ps -p {pids.replace(' ', '')}" if pids else find_users(store.path))
             + "  # shows the process; stop it or end its transaction",
         )
     version = tuple(int(part) for part in store.sqlite.split("."))
