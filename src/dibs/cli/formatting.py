@@ -12,9 +12,6 @@ from dibs.text.escaping import visible
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 #: A century. No stored data is older.
 _LONGEST_SPAN = 36500 * 86400
-#: The last time that has a date in every time zone (year 9999), in ms since 1970. Some producers use such a time for
-#: "never".
-_LAST_MS = 253_402_214_399_999
 
 
 def read_span(text: str) -> float:
@@ -32,18 +29,21 @@ def read_span(text: str) -> float:
 
 def clock(ms: int) -> str:
     """Format a time for display, in the local time zone."""
-    return dt.datetime.fromtimestamp(min(ms, _LAST_MS) / 1000).isoformat(" ", "milliseconds")  # noqa: DTZ006 -- local time
+    return dt.datetime.fromtimestamp(_seconds(ms)).isoformat(" ", "milliseconds")  # noqa: DTZ006 -- local time
 
 
 def iso(ms: int | None, zone: dt.tzinfo | None) -> str | None:
     """Format a time as ISO 8601. If `zone` is None, use the local time zone."""
     if ms is None:
         return None
-    return (
-        dt.datetime.fromtimestamp(min(ms, _LAST_MS) / 1000, dt.UTC)
-        .astimezone(zone)
-        .isoformat(timespec="milliseconds")
-    )
+    return dt.datetime.fromtimestamp(_seconds(ms), dt.UTC).astimezone(zone).isoformat(timespec="milliseconds")
+
+
+def _seconds(ms: int) -> float:
+    """Return a timestamp that has a date. Some producers use a later one for "never"."""
+    from dibs.system.dates import LAST_MS  # noqa: PLC0415
+
+    return min(ms, LAST_MS) / 1000
 
 
 def age(ms: int | None, now: float) -> str:

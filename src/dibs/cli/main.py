@@ -127,12 +127,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return complain(error, 2)
     except KeyboardInterrupt:
         return 130
-    except BrokenPipeError:  # whoever read our output has seen enough
-        _drop_output()
-        return 0
     except OSError as error:
+        from dibs.system.console import is_reader_gone  # noqa: PLC0415
+
+        has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
-        return complain(error, 1)
+        return 0 if has_read_enough else complain(error, 1)
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:

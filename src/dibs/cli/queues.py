@@ -86,7 +86,9 @@ def _report_missing(app: Dibs, shown: set[str], options: argparse.Namespace) -> 
 
 def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> None:
     """Print it until somebody has seen enough: in place at a terminal, else one table below the other."""
-    is_terminal = sys.stdout.isatty()
+    from dibs.system.console import accepts_escapes  # noqa: PLC0415
+
+    is_terminal = accepts_escapes(sys.stdout)
     is_first = True
     while True:
         found = app.control.queues(*names)

@@ -8,6 +8,7 @@ import sys
 
 from dibs.cli.arguments import add_broker, add_terms, open_app, read_interval
 from dibs.client.terms import parse_terms
+from dibs.errors import UsageError
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 1.0
@@ -17,7 +18,7 @@ _WIDTH = 100
 _DESCRIPTION = """\
 Watch queues, workers, running jobs and the latest failures live. You can pause
 a queue, cancel a job and replay a dead letter. Press ? for the keys and q to
-quit.
+quit. The command needs Linux or macOS.
 
 During a search by tag, the 50 newest matching jobs replace the failures.
 
@@ -63,6 +64,11 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show it until the user quits, or once."""
+    from dibs.system.console import CAN_READ_KEYS  # noqa: PLC0415
+
+    if not CAN_READ_KEYS:
+        raise UsageError("dibs top needs Linux or macOS, so use dibs dashboard or dibs queues --watch.")
+
     from dibs.tools.top.cells import plain  # noqa: PLC0415
     from dibs.tools.top.drawing import snapshot  # noqa: PLC0415
     from dibs.tools.top.live import Live, peek  # noqa: PLC0415

@@ -14,6 +14,7 @@ from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
+from dibs.system.dates import LAST_MS
 from dibs.text.escaping import visible
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
@@ -70,7 +71,7 @@ def clock(ms: int | None, now: int | None = None) -> str:
     """Return a time of day, with the date where that is not today's; in the time zone of the server."""
     if ms is None:
         return "–"
-    then = time.localtime(ms / 1000)
+    then = time.localtime(min(ms, LAST_MS) / 1000)
     today = time.localtime((now if now is not None else time.time() * 1000) / 1000)
     form = "%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S"
     return time.strftime(form if then[0] == today[0] else "%Y-%m-%d %H:%M", then)
@@ -80,6 +81,7 @@ def moment(ms: int | None, now: int | None = None) -> Markup:
     """Return a time as an element that says it in full to machines, and to who hovers over it."""
     if ms is None:
         return Markup('<span class="none">–</span>')
+    ms = min(ms, LAST_MS)
     full = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(ms / 1000)) + f".{ms % 1000:03d}"
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(ms / 1000)) + "Z"
     return Markup('<time datetime="{}" title="{}">{}</time>').format(stamp, full, clock(ms, now))

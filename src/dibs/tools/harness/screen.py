@@ -7,6 +7,8 @@ import shutil
 from collections.abc import Sequence
 from typing import TextIO
 
+from dibs.system.console import accepts_escapes
+
 #: The maximum width. More columns would only make the timeline's blocks longer.
 _WIDEST = 120
 _NARROWEST = 60
@@ -22,7 +24,7 @@ class Screen:
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
-        self.is_terminal = out.isatty() and os.environ.get("TERM") != "dumb"
+        self.is_terminal = accepts_escapes(out) and os.environ.get("TERM") != "dumb"
         self._has_colours = self.is_terminal and not os.environ.get("NO_COLOR")
         self.has_drawing = _can_encode(out, _DRAWN)
         self._is_transient = False
