@@ -46,7 +46,10 @@ def read(url: str) -> Address:
     if paths := {name: _absolute(path) for name in scheme.path_options if (path := address.options.get(name))}:
         address = msgspec.structs.replace(address, options=address.options | paths)
     if scheme.is_file:
-        path = os.path.abspath(address.path or "")  # noqa: PTH100  # resolve() would follow links
+        path = address.path or ""
+        if path[:1] + path[2:3] == "/:" and _has_drive(path[1:]):  # four slashes before a drive letter
+            path = path[1:]
+        path = os.path.abspath(path)  # noqa: PTH100  # resolve() would follow links
         blanks = url[len(url.rstrip(" ")) :]
         if blanks and not address.options and os.path.isfile(path + blanks):  # noqa: PTH113
             path += blanks  # the name of an existing queue really ends in them
@@ -64,7 +67,15 @@ def relative_to(url: str, folder: bytes) -> str:
     from urllib.parse import quote  # noqa: PLC0415
 
     names = "|".join(name for name, scheme in SCHEMES.items() if scheme.is_file)
-    return re.sub(rf"(?i)^\W*(?:{names}):///(?=[^/:?])", lambda start: f"{start[0]}{quote(folder)}/", url)
+    start = re.match(rf"(?i)\W*(?:{names}):///(?=[^/:?])", url)
+    if start is None or _has_drive(_unquote(path := url[start.end() :])):
+        return url
+    return f"{start[0]}{quote(folder)}/{path}"
+
+
+def _has_drive(path: str) -> bool:
+    """Tell whether a path begins with a drive letter or a network share. Only Windows has such paths."""
+    return bool(os.path.splitdrive(path)[0])
 
 
 def parse(url: str) -> Address:
@@ -88,6 +99,8 @@ def parse(url: str) -> Address:
         raise BadURL(f"Unknown {shown} in the broker URL. Use {_list_examples()}.")
     if not rest.isprintable():
         raise BadURL("The broker URL contains a line break or another invisible character. Remove it.")
+    if scheme.is_file and re.match(r"[A-Za-z]:[\\/](?!.*@)", rest):
+        raise BadURL(f"Write three slashes before a drive letter, as in {name}:///C:/shop/dibs.db.")
     rest, _, query = rest.partition("?")
     place, slash, path = rest.partition("/")
     login, at, hosts = place.rpartition("@")

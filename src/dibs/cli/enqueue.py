@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
@@ -49,13 +50,14 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Enqueue the job and print its id."""
-    module, colon, rest = options.task.lstrip().partition(":")
+    drive, place = os.path.splitdrive(options.task.lstrip())
+    module, colon, rest = place.partition(":")
     attribute, dot, name = rest.partition(".")
     if not (colon and dot and name):
         raise UnknownTask(f"{options.task!r} does not name a task. Write module:app.task, e.g. shop:app.resize.")
     args = [_read_json(text, f"Argument {number}") for number, text in enumerate(options.args, 1)]
     kwargs = dict(_read_keyword(text) for text in options.kw)
-    options.app = f"{module}:{attribute}"
+    options.app = f"{drive}{module}:{attribute}"
     with open_app(options, enqueues=True) as app:
         task = app.get_task(full_task_name(name, app.tasks))
         args, kwargs = _with_exact_decimals(task, args, kwargs)
