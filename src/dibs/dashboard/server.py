@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable
 from types import FrameType
@@ -99,6 +100,6 @@ def _listen(host: str, port: int) -> socket.socket:
         raise BadOption(f"{host!r} is not a host name.") from None
     except OSError as error:
         why = error.strerror or str(error)
-        if "in use" in why:
+        if error.errno == errno.EADDRINUSE:
             raise OSError(f"{host}:{port} is taken by another program. Choose another port with --bind.") from None
         raise OSError(f"Cannot listen on {host}:{port}: {why}.") from None

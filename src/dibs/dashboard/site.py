@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlencode, urlsplit
 
@@ -15,11 +14,11 @@ from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
-from starlette.staticfiles import StaticFiles
 
 from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, Confirmation, Form, said
+from dibs.dashboard.assets import StaticAssets
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
@@ -76,7 +75,7 @@ class Site:
         #: From where somebody tries to log in at this moment.
         self._guests: set[str] = set()
         self.watch = Broadcaster(self._renderer.regions, source.why_late, self._threads)
-        static = StaticFiles(directory=Path(__file__).parent / "static")
+        static = StaticAssets()
         self.app = Starlette(
             routes=[
                 *(Route(path, self._page, methods=["GET"]) for path in PAGES),
