@@ -52,8 +52,9 @@ findings on every broker:
                       or its rule is invalid
   worker-incomplete   a worker's schedules or gate cannot start
   limit-set-by-hand   dibs limits set overrides the number in the code
-  workers-too-old     workers lack schedules, unique jobs or limits, which are
-                      in use
+  flows-stalled       jobs cannot start because a job of their flow is dead
+  workers-too-old     workers lack schedules, unique jobs, limits or flows,
+                      which are in use
   producers-too-old   unfinished jobs arrived without their key or limit
   versions-differ     workers run another version of dibs
   silent-consumer     a consumer is another program or a hanging worker
@@ -106,6 +107,8 @@ findings on RabbitMQ:
   limits-unread       unique or limited jobs wait, and no worker reads them
   missing-rights      the user lacks a permission that a producer (problem) or
                       a worker (warning) needs
+  flows-unread        flows wait, and no worker reads them
+  flows-large         flows have over 500,000 unfinished jobs
   no-ledger           a stream of the ledger is missing
   other-stream        a stream of the ledger has an unexpected type or limit
   ledger-unread       the ledger could not be read within three seconds

@@ -21,6 +21,7 @@ from dibs.text.escaping import visible
 LONGEST = 64 * 1024
 #: What a job's place in its life is called on a page, with the sign that stands for it beside its colour.
 SIGNS = {
+    "pending": "◌",
     "delayed": "◷",
     "ready": "○",
     "running": "●",
