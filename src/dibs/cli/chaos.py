@@ -91,6 +91,10 @@ def run(options: argparse.Namespace) -> int:
     """Run it."""
     import random  # noqa: PLC0415
 
+    from dibs.tools.chaos.requirements import require_linux  # noqa: PLC0415
+
+    require_linux()
+
     from dibs.tools.chaos.plan import Plan  # noqa: PLC0415
     from dibs.tools.chaos.scenario import ChaosOptions, run_chaos  # noqa: PLC0415
 

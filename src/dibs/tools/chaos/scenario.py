@@ -97,8 +97,6 @@ def run_chaos(options: ChaosOptions) -> int:
         BrokerError: the broker cannot be used.
     """
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # errors that persist are raised
-    if sys.platform != "linux":
-        raise UsageError(f"dibs chaos needs Linux, because it reads /proc. This system is {sys.platform}.")
     with ExitStack() as stack:
         interruption = stack.enter_context(Interruption())
         directory = Path(tempfile.mkdtemp(prefix="dibs-chaos-"))
