@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any, Literal, assert_type
 
 from dibs import (
@@ -14,6 +15,7 @@ from dibs import (
     DeadJob,
     Dibs,
     Done,
+    Ended,
     Header,
     Job,
     JobInfo,
@@ -126,3 +128,70 @@ def invoice(order: int) -> str:
 
 
 assert_type(invoice.using(timeout=None, headers={"a": 1}, tags={"b": 2}).enqueue(1), Job[str])
+
+
+@dataclass
+class Report:
+    title: str
+    words: int
+
+
+@app.task
+def count(path: str) -> int:
+    return len(path)
+
+
+@app.task
+async def title(path: str) -> str:
+    return path
+
+
+@app.task
+def total(counts: list[int]) -> int:
+    return sum(counts)
+
+
+@app.task
+def render(heading: str, *, words: float = 0) -> Report:
+    return Report(heading, int(words))
+
+
+@app.task
+def store(report: Report, others: dict[str, int | None]) -> None: ...
+
+
+@app.task
+def finish(parts: list[Ended[int]]) -> int:
+    assert_type(parts[0].status, Literal["done", "dead", "cancelled"])
+    return sum(part.result() for part in parts)
+
+
+@app.task
+def count_folder(paths: list[str]) -> int:
+    return total.prepare([count.prepare(path).output for path in paths]).output
+
+
+@app.task
+def count_each(paths: list[str]) -> list[int]:
+    return [count.prepare(path).output for path in paths]
+
+
+@app.task
+def backfill(start: int) -> None:
+    return backfill.prepare(start + 1000).output if start < 10_000 else None
+
+
+words = count.prepare("a")
+assert_type(words.id, str)
+assert_type(title.prepare("a").output, str)
+assert_type(title.prepare("a").ended, Ended[str])
+assert_type(total.enqueue([count.prepare(path).output for path in "ab"]), Job[int])
+assert_type(finish.enqueue([count.prepare(path).ended for path in "ab"]), Job[int])
+total.enqueue(count_each.prepare(["a"]).output)
+store.enqueue(render.prepare(title.prepare("a").output, words=words.output).output, {"a": words.output, "b": None})
+store.enqueue(Report("a", words.output), {})
+count.using(after=[count.prepare(path) for path in "ab"]).enqueue("c")
+count.using(after=[words, title.prepare("a").ended]).enqueue("c")
+step = None
+for page in "abc":
+    step = count.using(after=step).prepare(page)

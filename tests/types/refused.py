@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from dibs import Dibs, Header
+from dataclasses import dataclass
+
+from dibs import Dibs, Ended, Header
 
 app = Dibs("memory://")
 
@@ -43,3 +45,46 @@ app.task(name=Header("tenant"))  # refused
 app.task(timout=3)  # refused
 Dibs(defaults={"timout": 3})  # refused
 resize.using(retries=None)  # refused
+
+
+@dataclass
+class Report:
+    words: int
+
+
+@app.task
+def count(path: str) -> int:
+    return len(path)
+
+
+@app.task
+def total(counts: list[int]) -> int:
+    return sum(counts)
+
+
+@app.task
+def store(report: Report, others: dict[str, int]) -> None: ...
+
+
+@app.task
+def finish(parts: list[Ended[int]]) -> int:
+    return parts[0] + 1  # refused
+
+
+@app.task
+def fan_out(path: str) -> str:
+    return count.prepare(path).output  # refused
+
+
+total.enqueue([resize.prepare("a").output])  # refused
+total.enqueue(count.prepare("a").output)  # refused
+total.enqueue([count.prepare("a")])  # refused
+total.enqueue([count.enqueue("a")])  # refused
+total.enqueue([count.prepare("a").ended])  # refused
+finish.enqueue([count.prepare("a").output])  # refused
+finish.enqueue([resize.prepare("a").ended])  # refused
+resize.enqueue("a", width=resize.prepare("a").output)  # refused
+store.enqueue(Report(resize.prepare("a").output), {})  # refused
+store.enqueue(Report(1), {"a": resize.prepare("a").output})  # refused
+count.using(after=count.enqueue("a"))  # refused
+count.using(after=count.prepare("a").output)  # refused

@@ -20,7 +20,11 @@ TASK_ATTRIBUTES: Advice = {
     "apply_async send_with_options schedule enqueue_in enqueue_at": (
         "task.enqueue(...), or with options task.using(delay=5).enqueue(...)"
     ),
-    "s si map starmap": "app.enqueue_many([task.prepare(...), ...])",
+    "s si signature then": (
+        "task.prepare(...): other.enqueue(call.output) passes its result on, other.using(after=call) only waits, and "
+        "app.enqueue_many([task.prepare(...), ...]) enqueues a group"
+    ),
+    "map starmap": "app.enqueue_many([task.prepare(...), ...])",
     "apply run": "task(...) to call it in this process",
     "retry": "raise dibs.Retry(...)",
     "request": "dibs.current_job()",
@@ -34,6 +38,8 @@ JOB_ATTRIBUTES: Advice = {
 APP_ATTRIBUTES: Advice = {
     "enqueue send_task": "task.enqueue(...) on a function with @app.task",
     "actor": "@app.task",
+    "chain chord pipeline": "other.enqueue(task.prepare(...).output), or a list of outputs for a callback",
+    "group": "app.enqueue_many([task.prepare(...), ...])",
     "AsyncResult fetch_job": "app.job(id)",
 }
 _OPTIONS: Advice = {
@@ -49,6 +55,8 @@ _OPTIONS: Advice = {
     "timeout time_limit soft_time_limit job_timeout": "@app.task(timeout=...)",
     "headers meta": "task.using(headers=...).enqueue(...)",
     "tags": "task.using(tags=...).enqueue(...) or @app.task(tags=...)",
+    "after depends_on": "task.using(after=other.prepare(...)).enqueue(...)",
+    "link on_success": "other.enqueue(task.prepare(...).output)",
     "on_failure link_error": "@app.on_dead",
     "autoretry_for": "@app.task(retry_on=...)",
     "throws dont_autoretry_for": "@app.task(bury_on=...)",
