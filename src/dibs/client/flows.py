@@ -37,6 +37,11 @@ class Batch:
             _check(own, flow)
         self._plain = [call for call in calls if not _is_among(call, members)]
 
+    @property
+    def members(self) -> list[_Call]:
+        """The given calls and all that they wait for."""
+        return [*self._plain, *(call for members in self._flows.values() for call in members)]
+
     def send(self, add_headers: Step, send: Step) -> list[Message]:
         """Send all jobs at once, and return the message of each given call as `send` has returned it."""
         messages = list(add_headers([call.message for call in self._plain]))

@@ -16,7 +16,15 @@ from django.tasks.signals import task_finished
 
 from dibs import CurrentJob, DeadJob, DibsError, JobFailed
 from dibs.django.application import AnyTask, DjangoApp
-from dibs.django.calls import copy_task, dibs_priority, missing_task, plain_signature, project_time, restore_task
+from dibs.django.calls import (
+    copy_task,
+    dibs_priority,
+    ended_annotations,
+    missing_task,
+    plain_signature,
+    project_time,
+    restore_task,
+)
 from dibs.django.config import main_queue
 from dibs.django.discovery import import_by_name
 from dibs.django.options import options_of
@@ -69,8 +77,9 @@ class TasksApp(DjangoApp):
     def _add(self, task: Task) -> None:
         options = options_of(task.func)
         function = _stand_in(task)
-        # A decorator may supply arguments, so the signature that it shows counts only if an option needs it.
-        if not hasattr(task.func, "__wrapped__") or _NEED_SIGNATURE & options.keys():
+        function.__annotations__ = ended = ended_annotations(task)
+        # A decorator may supply arguments, so the signature that it shows counts only if dibs needs it.
+        if not hasattr(task.func, "__wrapped__") or ended or _NEED_SIGNATURE & options.keys():
             vars(function)["__signature__"] = plain_signature(task)
         if task.backend != self.alias:
             options.pop("schedule", None)

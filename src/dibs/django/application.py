@@ -29,6 +29,7 @@ from dibs.django.connections import ConnectionScope, close_before_drop
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
 from dibs.django.transactions import AtomicBlocks
+from dibs.job import check_calls
 
 log = logging.getLogger("dibs.producer")
 
@@ -139,9 +140,14 @@ class DjangoApp(Dibs):
         if (transaction := self.transactions.open()) is None:
             return super().enqueue_many(prepared)
         calls = list(prepared)
-        ids = [call.message.id for call in calls]
+        members = calls
+        if check_calls(calls)[1]:
+            from dibs.client.flows import Batch  # noqa: PLC0415 -- only flows need it
+
+            members = Batch(calls).members  # which refuses a bad flow before the commit
+        ids = [call.message.id for call in members]
         if (connection := transaction.join(ids)) is not None:
-            if any("." in call.message.queue for call in calls):
+            if any("." in call.message.queue for call in members):
                 transaction.after_commit(self._claim_queues)
             return self.enqueue_in(connection, calls)
         jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]

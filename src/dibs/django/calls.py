@@ -11,15 +11,21 @@ import datetime as dt
 import inspect
 import json
 import math
+import re
 import sys
+import typing
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 from django.conf import settings
 from django.tasks import Task
 from django.utils import timezone
 from django.utils.json import normalize_json
+
+from dibs import Ended
+from dibs.model.codec import Unwritten
 
 _PRIORITY, _RUN_AFTER, _KEYWORDS = "django-priority", "django-run-after", "django-keywords"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False)
@@ -32,6 +38,30 @@ def round_trip(value: Any) -> Any:
         return json.loads(_ENCODER.encode(normalize_json(value)).encode())
     except (ValueError, RecursionError) as error:
         raise TypeError(f"Unsupported value: {error}") from None
+
+
+def round_trip_around(value: Any) -> tuple[Any, bool]:
+    """Return a value as `round_trip` does, but with its placeholders unchanged, and whether it has any."""
+    try:
+        return round_trip(value), False
+    except TypeError:
+        if isinstance(value, Unwritten):
+            return value, True
+        if not isinstance(value, Mapping | list | tuple) or not _has_placeholder(value):
+            raise
+    if isinstance(value, Mapping):
+        keys = round_trip(dict.fromkeys(value))
+        return {key: round_trip_around(item)[0] for key, item in zip(keys, value.values(), strict=True)}, True
+    return [round_trip_around(item)[0] for item in value], True
+
+
+def _has_placeholder(root: Any) -> bool:
+    pending, seen = [root], set()
+    for value in pending:
+        if isinstance(value, Mapping | list | tuple) and id(value) not in seen:
+            seen.add(id(value))
+            pending += value.values() if isinstance(value, Mapping) else value
+    return any(isinstance(value, Unwritten) for value in pending)
 
 
 def dibs_priority(priority: int) -> int:
@@ -87,13 +117,31 @@ def restore_arguments(
 
 def plain_signature(task: Task) -> inspect.Signature:
     """Return the signature of `enqueue`: without the context, and without annotations, which Django ignores."""
+    return inspect.Signature([each.replace(annotation=each.empty) for each in _parameters(task)])
+
+
+def ended_annotations(task: Task) -> dict[str, Any]:
+    """Return the annotations that name `Ended`, which is the only type that a Django task gets back from JSON."""
+    found = {}
+    for parameter in _parameters(task):
+        if re.search(r"\bEnded\b", str(parameter.annotation)):
+            holder = SimpleNamespace(__annotations__={"hint": parameter.annotation})
+            with suppress(Exception):  # an annotation is an expression, which Django never evaluates
+                hints = [typing.get_type_hints(holder, inspect.unwrap(task.func).__globals__)["hint"]]
+                for hint in hints:
+                    hints += typing.get_args(hint)
+                if any((typing.get_origin(hint) or hint) is Ended for hint in hints):
+                    found[parameter.name] = hints[0]
+    return found
+
+
+def _parameters(task: Task) -> list[inspect.Parameter]:
     options: dict[str, Any] = {}
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
 
         options["annotation_format"] = Format.STRING
-    parameters = list(inspect.signature(task.func, **options).parameters.values())[bool(task.takes_context) :]
-    return inspect.Signature([each.replace(annotation=each.empty) for each in parameters])
+    return list(inspect.signature(task.func, **options).parameters.values())[bool(task.takes_context) :]
 
 
 def copy_task(task: Task, **changes: Any) -> Task:

@@ -34,6 +34,10 @@ class _NotKept(NamedTuple):
     reason: str
 
 
+#: The return value of a run that has fanned out.
+FANNED_OUT = _NotKept("The task has returned the outputs of other jobs. Call refresh() when they are done.")
+
+
 class Error(TaskError):
     """An error whose class may be nested, as `Order.DoesNotExist` is. Django cannot import those."""
 
@@ -90,7 +94,8 @@ def update(result: Result, **fields: Any) -> None:
 def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     """Return the result that a record describes. Arguments that it does not keep are None."""
     task = restore_task(declared, alias, info.queue, info.headers)
-    arguments = (None, None) if info.body is None else restore_arguments(*_read_body(info.body), info.headers)
+    call = None if info.body is None else _read_body(info.body)
+    arguments = (None, None) if call is None else restore_arguments(*call, info.headers)
     result = new_result(task, info.id, info.enqueued_at, *arguments)
     runs = [(run.worker, run.started_at) for run in info.runs]
     if info.status == "running":
@@ -112,9 +117,11 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     return result
 
 
-def _read_body(body: bytes) -> tuple[list[Any], dict[str, Any]]:
+def _read_body(body: bytes) -> tuple[list[Any], dict[str, Any]] | None:
     with suppress(ValueError, TypeError, AttributeError):  # another program sent an unreadable job
         call = json.loads(body)
+        if "inputs" in call and "result" not in call:  # its arguments still have placeholders
+            return None
         return list(call.get("args", ())), dict(call.get("kwargs", {}))
     return [], {}
 

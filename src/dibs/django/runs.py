@@ -20,9 +20,9 @@ from django.utils import timezone
 from dibs import CurrentJob, DeadJob, DibsError, JobCancelled, JobInfo, JobTimeout, RunInfo
 from dibs.brokers.url import scheme_of
 from dibs.django.application import DjangoApp
-from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip
+from dibs.django.calls import project_time, restore_arguments, restore_task, round_trip_around
 from dibs.django.privacy import protect_private_jobs
-from dibs.django.results import BadReturnValue, new_result, read_errors, task_error, update
+from dibs.django.results import FANNED_OUT, BadReturnValue, new_result, read_errors, task_error, update
 
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
@@ -89,10 +89,10 @@ class TaskRun:
         """Return the function's return value in its JSON form."""
         if value is not None:
             try:
-                value = round_trip(value)
+                value, is_fan_out = round_trip_around(value)
             except TypeError as error:
                 raise BadReturnValue(str(error)) from None
-            update(self.result, _return_value=value)
+            update(self.result, _return_value=FANNED_OUT if is_fan_out else value)
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
