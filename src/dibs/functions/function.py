@@ -320,18 +320,22 @@ class Signature:
 
     def _decode_values(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         """Decode each value by its parameter's annotation, without checking that they form a valid call."""
-        decoders = self._decoders
         try:
             body.decode()  # the decoder does not check raw values for valid UTF-8
             raw = _BODY_DECODER.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise Unreadable(one_line(error)) from None
-        names = self._names(len(raw.args))
-        args = [self._decode_one(name, decoders[name], value) for name, value in zip(names, raw.args, strict=True)]
-        kwargs = {
-            key: self._decode_one(key, decoders[self._keyword(key)], value) for key, value in raw.kwargs.items()
-        }
-        return args, kwargs
+        return self.decode_each(raw.args, raw.kwargs)
+
+    def decode_each(
+        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Decode the JSON of each argument. None, for one that is not known yet, becomes `...`."""
+        decoders, names = self._decoders, self._names(len(args))
+        return (
+            [self._decode_one(name, decoders[name], value) for name, value in zip(names, args, strict=True)],
+            {key: self._decode_one(key, decoders[self._keyword(key)], value) for key, value in kwargs.items()},
+        )
 
     def resolve(self) -> None:
         """Resolve the annotations now rather than at the first call.
@@ -409,9 +413,9 @@ class Signature:
             raise BadArguments(f"{self._name}{self._signature} has no parameter {key!r}.")
         return self._others
 
-    def _decode_one(self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw) -> Any:
+    def _decode_one(self, name: str, decoder: msgspec.json.Decoder[Any], value: msgspec.Raw | None) -> Any:
         try:
-            return decoder.decode(value)
+            return ... if value is None else decoder.decode(value)
         except Exception as error:  # a type's own validation runs here, and may raise anything
             raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.") from error
 

@@ -36,6 +36,7 @@ __all__ = [
     "check_size",
     "death_detail",
     "inputs_of",
+    "known_arguments",
     "membership_of",
     "release",
     "result_of",
@@ -150,7 +151,7 @@ class Stencil:
     def placeholder(self, job: str, *, must_succeed: bool, is_private: bool) -> str:
         """Wait for a job, and return the text that stands for its result or, without `must_succeed`, its `Ended`."""
         position = self._add(job, _MUST_SUCCEED * must_succeed | _NEEDS_RESULT | _IS_PRIVATE * is_private)
-        return f"dibs-input:{self._marker}:{'output' if must_succeed else 'ended'}:{position}"
+        return f"{_opening(self._marker)}{'output' if must_succeed else 'ended'}:{position}"
 
     def write(self, call: bytes, *, result: bytes = b"", delay: int = 0) -> bytes:
         """Return the body of a job that waits. `delay` is in ms."""
@@ -187,7 +188,7 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
     body = _read(message, b'"inputs"')
     if body is None or (inputs := body.inputs) is None:
         return message
-    first, *pieces = _write(body.args, body.kwargs, body.result).split(f'"dibs-input:{inputs.marker}:'.encode())
+    first, *pieces = _write(body.args, body.kwargs, body.result).split(f'"{_opening(inputs.marker)}'.encode())
     by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
     for piece in pieces:
         if size > MOST_BYTES:
@@ -231,6 +232,19 @@ def result_of(message: Message) -> bytes | None:
     return None if body is None or body.inputs is not None else bytes(body.result) or None
 
 
+def known_arguments(message: Message) -> tuple[list[msgspec.Raw | None], dict[str, msgspec.Raw | None]]:
+    """Return the JSON of a member's positional and keyword arguments, or None for one that has a placeholder."""
+    body = _BODY.decode(message.body)
+    marker = None if body.inputs is None else _opening(body.inputs.marker).encode()
+
+    def known(value: msgspec.Raw) -> msgspec.Raw | None:
+        return None if marker is not None and marker in bytes(value) else value
+
+    args = msgspec.json.decode(body.args, type=list[msgspec.Raw])
+    kwargs = msgspec.json.decode(body.kwargs, type=dict[str, msgspec.Raw])
+    return list(map(known, args)), {name: known(value) for name, value in kwargs.items()}
+
+
 def death_detail(reason: str, error: str | None) -> str:
     """Return `InputEnd.detail` of a dead job, as in "failed: KeyError: 'a'". Pass no error for a private job."""
     said = ": ".join(part for part in map(str.strip, raised_in(error or "")) if part)
@@ -259,6 +273,11 @@ def check_size(messages: Sequence[Message], most_bytes: int = MOST_BYTES) -> Non
             f"The flow's {len(messages):,} jobs have over {most_bytes} bytes after compression. Pass ids instead of "
             f"large values. {_ADVICE}"
         )
+
+
+def _opening(marker: str) -> str:
+    """Return the text with which the placeholders of one body begin."""
+    return f"dibs-input:{marker}:"
 
 
 def _read(message: Message, key: bytes) -> _Body | None:

@@ -12,10 +12,11 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.errors import BadArguments, BadTask
-from dibs.functions.function import signature_of
+from dibs.functions.function import Signature, signature_of
 from dibs.ledger.job_info import Status
-from dibs.model.headers import user_headers
-from dibs.model.message import to_datetime
+from dibs.model.flows import known_arguments
+from dibs.model.headers import FLOW, user_headers
+from dibs.model.message import Message, to_datetime
 from dibs.task import Task
 from dibs.testing.history import RecordedJob
 
@@ -35,7 +36,8 @@ class EnqueuedJob(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     #: The task's name; None for a plain message.
     task: str | None
-    #: By parameter name, as the task receives them, with defaults. Empty for a plain message.
+    #: By parameter name, as the task receives them, with defaults. Empty for a plain message. An argument that
+    #: still waits for the result of another job is `...`.
     arguments: dict[str, Any]
     status: Status
     queue: str
@@ -53,7 +55,7 @@ def describe(app: Dibs, job: RecordedJob) -> EnqueuedJob:
     message, status = job.read()
     arguments = {}
     if task := app.tasks.get(message.task or ""):
-        args, kwargs = task.signature.decode(message.body)
+        args, kwargs = _decode(task.signature, message)
         try:
             arguments = name_arguments(app, task.name, args, kwargs, with_defaults=True)
         except BadArguments:  # Django does not check a call before it runs
@@ -70,6 +72,16 @@ def describe(app: Dibs, job: RecordedJob) -> EnqueuedJob:
         tags=message.tags,
         body=message.body,
     )
+
+
+def _decode(signature: Signature, message: Message) -> tuple[list[Any], dict[str, Any]]:
+    if FLOW not in message.headers:
+        return signature.decode(message.body)
+    args, kwargs = known_arguments(message)
+    try:
+        return signature.decode_each(args, kwargs)
+    except BadArguments:  # an input's result does not fit, so the job dies without its arguments
+        return signature.decode_each([None] * len(args), dict.fromkeys(kwargs))
 
 
 def name_arguments(
