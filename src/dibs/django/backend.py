@@ -18,7 +18,7 @@ from django.utils import timezone
 
 from dibs import BadArguments, BadName, Job, JobInfo, Prepared, ResultError, UnknownJob, UsageError
 from dibs.django.adapter import TasksApp
-from dibs.django.calls import aware, bound_keywords, copy_task, job_options, round_trip
+from dibs.django.calls import aware, bound_keywords, copy_task, job_options, round_trip_around
 from dibs.django.checks import check_backend
 from dibs.django.registry import app_for
 from dibs.django.results import Result, new_result, read_result, update
@@ -68,11 +68,11 @@ class DibsBackend(BaseTaskBackend):
             task = copy_task(task, run_after=timezone.now() + delay)
         if task.backend != self.alias:
             task = copy_task(task, backend=self.alias)
-        args, kwargs = round_trip([args, kwargs])
+        (args, kwargs), has_placeholders = round_trip_around([args, kwargs])
         prepared = self._prepare(task, args, kwargs, delay)
         (job,) = self._app.enqueue_many([prepared])
         enqueued_at = dt.datetime.fromtimestamp((prepared.message.enqueued or 0) / 1000, dt.UTC)
-        result = new_result(task, job.id, enqueued_at, args, kwargs)
+        result = new_result(task, job.id, enqueued_at, *((None, None) if has_placeholders else (args, kwargs)))
         if (transaction := self._app.transactions.open()) is None:
             task_enqueued.send(type(self), task_result=result)
         else:
