@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from dibs.system.children import ProcessGroup, send_descriptors
+from dibs.system.children import ProcessGroup
 from dibs.system.parent import receive_descriptors
 from dibs.system.processes import find_group, is_listed, is_running, ticks_since_boot
 from tests.support.waiting import TIMEOUT, until
@@ -122,8 +122,9 @@ def test_a_program_that_cannot_start_raises(tmp_path):
 
 def test_a_descriptor_is_received_with_its_bytes(tmp_path):
     ours, theirs = socket.socketpair()
-    with ours, theirs, (tmp_path / "file").open("w") as file:
-        send_descriptors(ours, b"keep", [file.fileno()])
+    with ours, theirs, (tmp_path / "file").open("w") as file, running("") as (group, _):
+        group.reap()
+        group.send_descriptors(ours, b"keep", [file.fileno()])
 
         data, (received,) = receive_descriptors(theirs, 100, 4)
 

@@ -26,6 +26,8 @@ from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
 from dibs.process.readable import is_readable
 from dibs.system.children import start_detached
+from dibs.system.signals import LONGEST_LOCK_WAIT, join
+from dibs.system.sockets import connected_pair
 
 log = logging.getLogger("dibs.worker")
 
@@ -62,8 +64,8 @@ class Monitor:
 
     def wait_until_ready(self) -> None:
         """Wait until the worker consumes, or raise the mistake that kept it from starting. An outage is logged."""
-        if not self._is_replacement:
-            self._imported.wait()
+        while not self._is_replacement and not self._imported.is_set():
+            self._imported.wait(LONGEST_LOCK_WAIT)
         with suppress(TimeoutError):
             self._started.exception(_HOST_TIMEOUT)
         if (self._is_connecting or self._is_replacement) and self._end_start():
@@ -83,7 +85,7 @@ class Monitor:
                 if request == DETACH:
                     is_readable(self._socket, _HOST_TIMEOUT)
                     return
-        self._thread.join(min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX))
+        join(self._thread, min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX))
         if self._thread.is_alive() and self._process is not None:
             log.warning("embedded worker killed: it did not stop in time pid=%d", self._process.pid)
             self._process.kill()
@@ -137,12 +139,12 @@ class Monitor:
 
     def _run_supervisor(self) -> int:
         """Return the exit code of a supervisor that became ready; otherwise raise the reason."""
-        ours, theirs = socket.socketpair()
+        ours, theirs = connected_pair()
         ours.setblocking(True)  # whatever the host's default timeout is
         startup = None
         try:
             with theirs:
-                process = self._process = self._spawn(theirs.fileno())
+                process = self._process = self._spawn(theirs)
             with suppress(ConnectionError), ours.makefile("rb") as reader:  # it died; its exit code says more
                 ours.sendall(encode(self._launch))
                 with self._lock:
@@ -174,7 +176,7 @@ class Monitor:
             self._is_connecting = False
         return None
 
-    def _spawn(self, descriptor: int) -> subprocess.Popen[bytes]:
+    def _spawn(self, channel: socket.socket) -> subprocess.Popen[bytes]:
         # In its own session, so that Ctrl-C reaches only the host, which decides when the block ends.
-        command = [self._python, "-P", "-m", "dibs.worker.embedded", str(descriptor)]
-        return start_detached(command, [descriptor], directory=self._directory, environment=self._environment)
+        command = [self._python, "-P", "-m", "dibs.worker.embedded", str(channel.fileno())]
+        return start_detached(command, [channel], directory=self._directory, environment=self._environment)

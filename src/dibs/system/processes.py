@@ -1,6 +1,6 @@
 """Facts about the processes of this machine. Each function says what it returns if a fact is unknown.
 
-Source: proc(5).
+On Linux they come from proc(5). Elsewhere they come from psutil, which is imported at the first question.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
-_OWN_MEMORY = Path("/proc/self/statm")
+#: The last argument of the shell that guards a process group without help from the kernel. See `parent.py`.
+GUARDIAN = "dibs-guardian"
 
 
 class GroupProcess(NamedTuple):
@@ -22,99 +22,191 @@ class GroupProcess(NamedTuple):
     #: The process chooses this name, so it may contain any character.
     program: str
     parent: int
-    #: In clock ticks since the boot.
+    #: Comparable with `ticks_since_boot`.
     started: int
 
 
-def ticks_since_boot() -> int:
-    """Return the `GroupProcess.started` of a process that starts now."""
-    if sys.platform != "linux":
-        return 0
-    return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
+class Exit(NamedTuple):
+    """How a process ended."""
+
+    #: The exit status, or the negative number of the signal that killed it.
+    code: int
+    #: Its largest resident set size.
+    peak_bytes: int
 
 
-def find_group(leader: int) -> dict[int, GroupProcess]:
-    """Return the living members of a process group, except its leader, by pid. Empty if they are unknown."""
-    found = {}
-    with suppress(OSError):
-        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 -- there may be thousands
-            with suppress(OSError):  # it has ended meanwhile
-                if pid != leader and os.getpgid(pid) == leader:
-                    program, fields = _read_stat(pid)
-                    if fields and fields[0] != "Z":
-                        found[pid] = GroupProcess(program, int(fields[1]), int(fields[19]))
-    return found
+if sys.platform == "linux":
+    _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+    _OWN_MEMORY = Path("/proc/self/statm")
 
+    def ticks_since_boot() -> int:
+        """Return the `GroupProcess.started` of a process that starts now."""
+        return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
 
-def is_listed(pid: int) -> bool:
-    """Tell whether a pid is in use, even by a zombie. False if that is unknown."""
-    return os.access(f"/proc/{pid}", os.F_OK)
+    def find_group(leader: int) -> dict[int, GroupProcess]:
+        """Return the living members of a process group, except its leader, by pid. Empty if they are unknown."""
+        found = {}
+        with suppress(OSError):
+            for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 -- there may be thousands
+                with suppress(OSError):  # it has ended meanwhile
+                    if pid != leader and os.getpgid(pid) == leader:
+                        program, fields = _read_stat(pid)
+                        if fields and fields[0] != "Z":
+                            found[pid] = GroupProcess(program, int(fields[1]), int(fields[19]))
+        return found
 
+    def is_listed(pid: int) -> bool:
+        """Tell whether a pid is in use, even by a zombie. False if that is unknown."""
+        return os.access(f"/proc/{pid}", os.F_OK)
 
-def is_running(pid: int) -> bool:
-    """Tell whether a process of this user exists, and is not known to be a zombie."""
-    try:
-        os.kill(pid, 0)
-        return not is_listed(pid) or _read_stat(pid)[1][:1] != ["Z"]
-    except (ProcessLookupError, FileNotFoundError):
+    def is_running(pid: int) -> bool:
+        """Tell whether a process of this user exists, and is not known to be a zombie."""
+        try:
+            os.kill(pid, 0)
+            return not is_listed(pid) or _read_stat(pid)[1][:1] != ["Z"]
+        except (ProcessLookupError, FileNotFoundError):
+            return False
+
+    def is_stopped(pid: int) -> bool:
+        """Tell whether a process is known to be stopped by a signal or a debugger."""
+        try:
+            return _read_stat(pid)[1][:1] in (["T"], ["t"])
+        except OSError:
+            return False
+
+    def _read_stat(pid: int) -> tuple[str, list[str]]:
+        """Return the program's name and the fields after it, of which the first is the state."""
+        head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(") ")
+        return head.partition("(")[2], tail.split()
+
+    def reports_memory() -> bool:
+        """Tell whether `resident_bytes` and `MemoryGauge` work on this system."""
+        return _OWN_MEMORY.exists()
+
+    def resident_bytes(pid: int) -> int:
+        """Return the resident set size of a process, or 0 if it is unknown."""
+        try:
+            return _resident(Path(f"/proc/{pid}/statm").read_bytes())
+        except (OSError, IndexError):
+            return 0
+
+    class MemoryGauge:
+        """Measures this process with one system call. It keeps a descriptor open for the life of the process."""
+
+        def __init__(self) -> None:
+            self._statm = os.open(_OWN_MEMORY, os.O_RDONLY)
+
+        def read(self) -> int:
+            """Return the resident set size in bytes."""
+            return _resident(os.pread(self._statm, 128, 0))
+
+    def _resident(statm: bytes) -> int:
+        return int(statm.split()[1]) * _PAGE_BYTES
+
+    def open_paths() -> list[str]:
+        """Return the path of each file that this process has open. Empty if they are unknown."""
+        directory = Path("/proc/self/fd")
+        paths = []
+        for descriptor in directory.iterdir() if directory.exists() else ():
+            with suppress(FileNotFoundError):  # the descriptor of the listing itself
+                paths.append(str(descriptor.readlink()))
+        return paths
+
+    def maps_removed_file(path: str) -> bool:
+        """Tell whether this process is known to map a file that was removed from this path."""
+        try:
+            return f"{path} (deleted)\n" in Path("/proc/self/maps").read_text(errors="surrogateescape")
+        except OSError:
+            return False
+
+else:
+    _IS_WINDOWS = sys.platform == "win32"
+
+    def ticks_since_boot() -> int:
+        """Return at most the `GroupProcess.started` of a process that starts now, even on a coarse clock."""
+        return int(time.time() * 1000) - 1000
+
+    def find_group(leader: int) -> dict[int, GroupProcess]:
+        """Return the living members of a process group, except its leader, by pid.
+
+        On Windows, these are the descendants whose ancestors up to the leader are alive.
+        """
+        psutil, found = _psutil(), {}
+        for pid in _list_group(leader):
+            with suppress(psutil.Error):  # it has ended meanwhile
+                process = psutil.Process(pid)
+                if process.status() != psutil.STATUS_ZOMBIE and not _is_helper(process):
+                    found[pid] = GroupProcess(process.name(), process.ppid(), int(process.create_time() * 1000))
+        return found
+
+    def _list_group(leader: int) -> list[int]:
+        psutil, members = _psutil(), []
+        if sys.platform == "win32":
+            with suppress(psutil.Error):
+                members = [child.pid for child in psutil.Process(leader).children(recursive=True)]
+        else:
+            for pid in psutil.pids():
+                with suppress(OSError):  # it has ended meanwhile
+                    if pid not in (0, leader) and os.getpgid(pid) == leader:  # 0 would mean this process
+                        members.append(pid)
+        return members
+
+    def _is_helper(process: Any) -> bool:
+        """Tell whether no job has started this process: it is the console's host, or the guardian."""
+        return bool(process.name() == "conhost.exe" if _IS_WINDOWS else process.cmdline()[-1:] == [GUARDIAN])
+
+    def is_listed(pid: int) -> bool:
+        """Tell whether a pid is in use, even by a zombie."""
+        return bool(_psutil().pid_exists(pid))
+
+    def is_running(pid: int) -> bool:
+        """Tell whether a process of this user exists, and is not known to be a zombie."""
+        return _status(pid) not in (None, "zombie")
+
+    def is_stopped(pid: int) -> bool:
+        """Tell whether a process is known to be stopped by a signal or a debugger."""
+        return _status(pid) in ("stopped", "tracing-stop")
+
+    def _status(pid: int) -> str | None:
+        psutil = _psutil()
+        try:
+            return str(psutil.Process(pid).status())
+        except psutil.Error:
+            return None
+
+    def reports_memory() -> bool:
+        """Tell whether `resident_bytes` and `MemoryGauge` work on this system."""
+        return True
+
+    def resident_bytes(pid: int) -> int:
+        """Return the resident set size of a process, or 0 if it is unknown."""
+        psutil = _psutil()
+        try:
+            return int(psutil.Process(pid).memory_info().rss)
+        except psutil.Error:
+            return 0
+
+    class MemoryGauge:
+        """Measures this process."""
+
+        def __init__(self) -> None:
+            self._process = _psutil().Process()
+
+        def read(self) -> int:
+            """Return the resident set size in bytes."""
+            return int(self._process.memory_info().rss)
+
+    def open_paths() -> list[str]:
+        """Return the path of each file that this process has open. Empty if they are unknown."""
+        # On Windows, psutil's search for them can hang on a pipe.
+        return [] if _IS_WINDOWS else [file.path for file in _psutil().Process().open_files()]
+
+    def maps_removed_file(path: str) -> bool:
+        """Tell whether this process is known to map a file that was removed from this path."""
+        del path
         return False
 
+    def _psutil() -> Any:
+        import psutil  # noqa: PLC0415 -- most programs ask nothing
 
-def is_stopped(pid: int) -> bool:
-    """Tell whether a process is known to be stopped by a signal or a debugger."""
-    try:
-        return _read_stat(pid)[1][:1] in (["T"], ["t"])
-    except OSError:
-        return False
-
-
-def _read_stat(pid: int) -> tuple[str, list[str]]:
-    """Return the program's name and the fields after it, of which the first is the state."""
-    head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(") ")
-    return head.partition("(")[2], tail.split()
-
-
-def reports_memory() -> bool:
-    """Tell whether `resident_bytes` and `MemoryGauge` work on this system."""
-    return _OWN_MEMORY.exists()
-
-
-def resident_bytes(pid: int) -> int:
-    """Return the resident set size of a process, or 0 if it is unknown."""
-    try:
-        return _resident(Path(f"/proc/{pid}/statm").read_bytes())
-    except (OSError, IndexError):
-        return 0
-
-
-class MemoryGauge:
-    """Measures this process with one system call. It keeps a descriptor open for the life of the process."""
-
-    def __init__(self) -> None:
-        self._statm = os.open(_OWN_MEMORY, os.O_RDONLY)
-
-    def read(self) -> int:
-        """Return the resident set size in bytes."""
-        return _resident(os.pread(self._statm, 128, 0))
-
-
-def _resident(statm: bytes) -> int:
-    return int(statm.split()[1]) * _PAGE_BYTES
-
-
-def open_paths() -> list[str]:
-    """Return the path of each file that this process has open. Empty if they are unknown."""
-    directory = Path("/proc/self/fd")
-    paths = []
-    for descriptor in directory.iterdir() if directory.exists() else ():
-        with suppress(FileNotFoundError):  # the descriptor of the listing itself
-            paths.append(str(descriptor.readlink()))
-    return paths
-
-
-def maps_removed_file(path: str) -> bool:
-    """Tell whether this process is known to map a file that was removed from this path."""
-    try:
-        return f"{path} (deleted)\n" in Path("/proc/self/maps").read_text(errors="surrogateescape")
-    except OSError:
-        return False
+        return psutil

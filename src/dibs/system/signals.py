@@ -1,51 +1,38 @@
-"""The signals that not every system has, named by their purpose. SIGINT and SIGTERM exist everywhere."""
+"""The signals that not every system has, named by their purpose. SIGINT and SIGTERM exist everywhere.
+
+`GROW` and `SHRINK` are None on a system without them.
+"""
 
 from __future__ import annotations
 
-import os
-import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
+import sys
+from threading import Thread
+from time import monotonic
 
-#: Interrupts a blocking call. A process without a handler ignores it, so a stray one is harmless.
-WAKING = signal.SIGURG
-#: The terminal has closed.
-HANG_UP = signal.SIGHUP
-#: A child has exited.
-CHILD_EXIT = signal.SIGCHLD
-#: The operator asks for one executor more, or one fewer.
-GROW, SHRINK = signal.SIGTTIN, signal.SIGTTOU
-#: Ends a process at once, and cannot be handled.
-KILL = signal.SIGKILL
+if sys.platform == "win32":
+    from dibs.system.windows import signals as _chosen
+else:
+    from dibs.system.posix import signals as _chosen
 
-
-def wake_thread(thread: int) -> None:
-    """Send `WAKING` to a thread of this process, which interrupts its blocking call."""
-    signal.pthread_kill(thread, WAKING)
-
-
-def signal_self(number: int) -> None:
-    """Send a signal to this process, from any thread. Its handler runs on the main thread."""
-    os.kill(os.getpid(), number)
+WAKING, HANG_UP, CHILD_EXIT = _chosen.WAKING, _chosen.HANG_UP, _chosen.CHILD_EXIT
+GROW: int | None = _chosen.GROW
+SHRINK: int | None = _chosen.SHRINK
+KILL = _chosen.KILL
+#: The longest wait for a lock or a thread that does not delay signal handlers noticeably. None means any.
+LONGEST_LOCK_WAIT: float | None = _chosen.LONGEST_LOCK_WAIT
+accept = _chosen.accept
+wake_thread = _chosen.wake_thread
+signal_self = _chosen.signal_self
+blocked = _chosen.blocked
+is_stop_blocked = _chosen.is_stop_blocked
+reset_inherited = _chosen.reset_inherited
 
 
-@contextmanager
-def blocked(number: int) -> Iterator[None]:
-    """Block a signal for the calling thread inside the block."""
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-
-def is_stop_blocked() -> bool:
-    """Tell whether this thread blocks SIGINT, SIGTERM or SIGQUIT, as it does inside a C handler of that signal."""
-    return bool(signal.pthread_sigmask(signal.SIG_BLOCK, ()) & {signal.SIGINT, signal.SIGTERM, signal.SIGQUIT})
-
-
-def reset_inherited() -> None:
-    """Unblock all signals, and give the stop signals their defaults. A program inherits blocked and ignored ones."""
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    for number in (HANG_UP, signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.SIG_DFL)
+def join(thread: Thread, timeout: float | None = None) -> None:
+    """Wait as `Thread.join` does. On the main thread, signal handlers run meanwhile."""
+    if LONGEST_LOCK_WAIT is None:
+        thread.join(timeout)
+        return
+    began = monotonic()
+    while thread.is_alive() and (timeout is None or monotonic() - began < timeout):
+        thread.join(LONGEST_LOCK_WAIT)

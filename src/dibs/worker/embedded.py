@@ -22,6 +22,7 @@ from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.model.url import mask
 from dibs.process.readable import is_readable
 from dibs.system.identity import parent_pid
+from dibs.system.parent import claim_socket
 from dibs.system.signals import HANG_UP, reset_inherited, signal_self
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
@@ -135,4 +136,4 @@ def _send(host: socket.socket, startup: Startup) -> None:
 
 if __name__ == "__main__":
     # The socket stays open until the process exits, because the watcher thread uses it.
-    sys.exit(main(socket.socket(fileno=int(sys.argv[1]))))
+    sys.exit(main(socket.socket(fileno=claim_socket(int(sys.argv[1])))))

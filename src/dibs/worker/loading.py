@@ -32,7 +32,9 @@ def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
         AppNotFound: no such module, file or name, or the object is not a `Dibs`. If the import fails, the message
             has its traceback.
     """
-    module_name, _, attribute = place.partition(":")
+    root = Path(place).anchor if Path(place).is_absolute() else ""  # the colon of a drive does not end the path
+    module_name, _, attribute = place[len(root) :].partition(":")
+    module_name = place[: len(root)] + module_name
     if module_name == "dibs":
         raise AppNotFound("An app's file must not be called dibs.py: it hides the dibs package. Rename the file.")
     try:

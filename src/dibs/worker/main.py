@@ -14,7 +14,8 @@ from dibs.errors import DibsError
 from dibs.model.url import mask
 from dibs.outcome import clip_error
 from dibs.system.forks import at_fork
-from dibs.system.parent import die_with_parent
+from dibs.system.parent import claim_socket, die_with_parent
+from dibs.system.signals import WAKING, accept
 from dibs.worker.executor.executor import Executor
 from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
@@ -28,12 +29,13 @@ from dibs.worker.frames import StartFailed
 def main(descriptor: int, permits: int) -> None:
     """Import the app, report that to the supervisor, and run jobs until the supervisor sends `Stop`."""
     die_with_parent()  # so that no job runs on here after another worker has taken it over
+    accept(WAKING)
     flush_each_line()
     # Service managers send SIGTERM to all processes of a worker, but the supervisor controls the shutdown. Unlike
     # SIG_IGN, a handler is not inherited by programs that a task starts. Forked children reset it below.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
     at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
-    line = SupervisorLine(descriptor, permits)
+    line = SupervisorLine(claim_socket(descriptor), permits)
     executor = _load(line)
     if executor.needs_loop:
         from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async

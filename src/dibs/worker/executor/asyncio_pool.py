@@ -13,6 +13,7 @@ from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
 from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
 from dibs.system.forks import at_fork
+from dibs.system.loops import watching
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
@@ -99,9 +100,8 @@ class _Loop:
             vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
         self._executor.isolation.save()
         self._line.on_cancel = self._cancel
-        self._loop.add_reader(self._line.fileno(), self._read)
-        await self._stop.wait()
-        self._loop.remove_reader(self._line.fileno())
+        with watching(self._line.fileno(), self._read):
+            await self._stop.wait()
         await self._executor.stop()
         self._threads.shutdown(wait=False)
 

@@ -21,6 +21,7 @@ from dibs.outcome import Outcome
 from dibs.system.forks import at_fork
 from dibs.system.identity import parent_pid
 from dibs.system.parent import receive_descriptors
+from dibs.system.permits import close, keep_private, poll_with_permits, take
 from dibs.system.polling import poll_for
 from dibs.text.logformat import one_line
 from dibs.worker.executor.memory_limit import MemoryLimit
@@ -63,7 +64,7 @@ class SupervisorLine:
         self._starts: deque[Start] = deque()
         #: The pipe from which permits are read, one at a time.
         self.permits = permits
-        os.set_inheritable(permits, False)
+        keep_private(permits)
         self._permit = b""
         self._kept: list[int] = []
         #: Whether any job has arrived.
@@ -75,7 +76,7 @@ class SupervisorLine:
         #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
         self._frames = poll_for(descriptor)
-        self._frames_and_permits = poll_for(descriptor, permits)
+        self._frames_and_permits = poll_with_permits(descriptor, permits)
         #: Whether the supervisor has sent `Stop`.
         self.is_stopped = False
         self._memory_limit: MemoryLimit | None = None
@@ -145,7 +146,7 @@ class SupervisorLine:
             if self._memory_limit is not None and self._exceeds(self._memory_limit):
                 return None
             try:
-                self._permit = os.read(self.permits, 1)
+                self._permit = take(self.permits, 1)
             except BlockingIOError:
                 return None
             if not self._permit:
@@ -178,7 +179,7 @@ class SupervisorLine:
         try:
             with self._sending:
                 self._socket.sendall(pack(frames))
-        except (BrokenPipeError, ConnectionResetError):
+        except ConnectionError:
             os._exit(0)
 
     def warn(self, text: str, *values: str) -> None:
@@ -193,7 +194,7 @@ class SupervisorLine:
                 data = self._socket.recv(_READ_BYTES)
             else:
                 data, descriptors = receive_descriptors(self._socket, _READ_BYTES, _DESCRIPTORS)
-        except ConnectionResetError:
+        except ConnectionError:
             data = b""
         self._kept += descriptors
         if not data:
@@ -205,7 +206,7 @@ class SupervisorLine:
         if self._socket.fileno() < 0:  # this is a grandchild, in which these descriptor numbers may have been reused
             return
         self._socket.close()
-        os.close(self.permits)
+        close(self.permits)
         for descriptor in self._kept:
             os.close(descriptor)
 

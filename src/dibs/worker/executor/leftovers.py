@@ -22,7 +22,7 @@ from weakref import WeakKeyDictionary, ref
 from dibs.current import watch_here
 from dibs.outcome import Outcome
 from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_since_boot
-from dibs.system.state import SPAWNERS, rebind_spawners
+from dibs.system.state import SPAWNERS, rebind_spawners, spawned_pid
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Traced
@@ -120,14 +120,14 @@ class Leftovers:
         watch = watch_here()
         return None if watch is None or _IS_SUBMITTING.get() else self._runs.setdefault(watch, _Started())
 
-    def _spawn(self, start: Callable[[], int], returns_pid: bool) -> int:
+    def _spawn(self, start: Callable[[], Any], returns_pid: bool) -> Any:
         self.trace_imported()
         started = self._here()
         if started is not None and started.first_process is None:
             started.first_process = ticks_since_boot()
         result = start()
         if returns_pid and result:
-            self._owners[result] = started
+            self._owners[spawned_pid(result)] = started
             if len(self._owners) > self._most_owners:
                 for pid in list(self._owners):
                     if not is_listed(pid):
@@ -184,11 +184,11 @@ class Leftovers:
 class _Spawning(Traced):
     """A function that starts a process, and is called through `spawn`."""
 
-    def __init__(self, module: ModuleType, name: str, spawn: Callable[[Callable[[], int], bool], int]) -> None:
+    def __init__(self, module: ModuleType, name: str, spawn: Callable[[Callable[[], Any], bool], Any]) -> None:
         super().__init__(module, name)
         self._spawn = spawn
 
-    def __call__(self, *args: Any, **kwargs: Any) -> int:
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self._spawn(functools.partial(super().__call__, *args, **kwargs), self._name != "system")
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from dibs.execution.lifespan import finish
 from dibs.system.forks import at_fork
+from dibs.system.signals import join
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter
@@ -98,4 +99,4 @@ def _serve_on_threads(executor: Executor) -> None:
     for slot in slots:
         slot.start()
     for slot in slots:
-        slot.join()
+        join(slot)

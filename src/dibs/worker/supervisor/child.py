@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import Collection, Sequence
@@ -14,9 +12,10 @@ from contextlib import suppress
 
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
-from dibs.system.children import ProcessGroup, allow_descriptors, send_descriptors
-from dibs.system.polling import open_pipe
+from dibs.system import permits
+from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descriptors
 from dibs.system.processes import find_group, resident_bytes
+from dibs.system.sockets import connected_pair
 from dibs.text.logformat import one_line
 from dibs.worker.frames import (
     CancelRuns,
@@ -45,6 +44,11 @@ _WAKE_INTERVAL = 1.0
 _DESCRIPTORS_PER_EXECUTOR = 5
 #: Descriptors for the broker, probes and executors that are being replaced.
 _SPARE_DESCRIPTORS = 256
+#: Exit statuses from here on are the codes of crashes on Windows, which are known in hexadecimal.
+_FIRST_CRASH_STATUS = 0x8000_0000
+_BACKGROUND_KILLED = (
+    f"background process killed with its executor; to keep it, pass {OUTLIVING_OPTION} pid=%d program=%s executor=%d"
+)
 
 
 def make_room_for(executors: int) -> None:
@@ -59,14 +63,13 @@ class Child:
     """
 
     def __init__(self, setup: Setup, max_jobs: int | None = None) -> None:
-        self._socket, theirs = socket.socketpair()
+        self._socket, theirs = connected_pair()
         self._socket.setblocking(False)
-        self._permits, self._permit_writer = open_pipe()
-        inherited = [theirs.fileno(), self._permits]
+        self._permits, self._permit_writer = permits.open_permits()
         try:
             # -P: a user's file with the name of a standard module must not shadow that module during the start.
-            command = [sys.executable, "-P", "-m", "dibs.worker.main", *map(str, inherited)]
-            self._group = ProcessGroup(command, inherited)
+            command = [sys.executable, "-P", "-m", "dibs.worker.main", str(theirs.fileno()), str(self._permits)]
+            self._group = ProcessGroup(command, [theirs, self._permits])
         except OSError:
             self._close_channels()
             raise
@@ -283,7 +286,7 @@ class Child:
     def recall(self) -> list[Delivery]:
         """Take back the jobs that it has not started."""
         try:
-            count = len(os.read(self._permits, 4096)) + self._unpermitted
+            count = len(permits.take(self._permits, 4096)) + self._unpermitted
         except BlockingIOError:
             count = self._unpermitted
         self._unpermitted = 0
@@ -299,20 +302,20 @@ class Child:
 
     def keep_open(self, descriptors: Sequence[int]) -> None:
         """Pass it descriptors that it must keep open until it exits. Call this before the first `start`."""
-        with suppress(BrokenPipeError, ConnectionResetError):  # it died, which is handled when it is reaped
-            send_descriptors(self._socket, pack((Keep(),)), descriptors)
+        with suppress(ConnectionError):  # it died, which is handled when it is reaped
+            self._group.send_descriptors(self._socket, pack((Keep(),)), descriptors)
 
     def flush(self) -> None:
         """Send the permits, then as much of the outbox as the socket accepts."""
         if self._unpermitted:
-            os.write(self._permit_writer, bytes((self._epoch,)) * self._unpermitted)
+            permits.give(self._permit_writer, bytes((self._epoch,)) * self._unpermitted)
             self._unpermitted = 0
         while self._outbox:
             try:
                 sent = self._socket.send(self._outbox)
             except BlockingIOError:
                 return
-            except (BrokenPipeError, ConnectionResetError):
+            except ConnectionError:
                 self._outbox.clear()  # it died; its jobs are handled when it is reaped
                 return
             del self._outbox[:sent]
@@ -329,7 +332,7 @@ class Child:
                 data = self._socket.recv(_READ_BYTES)
             except BlockingIOError:
                 break
-            except ConnectionResetError:
+            except ConnectionError:
                 data = b""
             self.is_silent = not data
             frames += self._inbox.feed(data)
@@ -351,8 +354,7 @@ class Child:
             return
         for pid, member in others.items():
             log.warning(
-                "background process killed with its executor; to keep it, pass start_new_session=True "
-                "pid=%d program=%s executor=%d",
+                _BACKGROUND_KILLED,
                 pid,
                 one_line(member.program),
                 self.pid,
@@ -380,8 +382,8 @@ class Child:
 
     def _close_channels(self) -> None:
         self._socket.close()
-        os.close(self._permits)
-        os.close(self._permit_writer)
+        permits.close(self._permits)
+        permits.close(self._permit_writer)
 
 
 class ExecutorExit:
@@ -396,6 +398,8 @@ class ExecutorExit:
     def __str__(self) -> str:
         """Describe the cause of the exit, for display."""
         memory = f"peak memory {self.peak_bytes / 1048576:.0f} MiB"
+        if self.code >= _FIRST_CRASH_STATUS:
+            return f"exit status 0x{self.code:X}, {memory}"
         if self.code >= 0:
             return f"exit status {self.code}, {memory}"
         return f"signal {-self.code} ({_signal_name(-self.code)}), {memory}"

@@ -20,6 +20,7 @@ from typing import cast
 
 from dibs.errors import BadOption
 from dibs.metrics.exposition import CONTENT_TYPE
+from dibs.system.sockets import REUSE_ADDRESS
 from dibs.worker.supervisor.address import read_address
 from dibs.worker.supervisor.health import Health
 
@@ -60,7 +61,7 @@ def serving(address: str, health: Health) -> Iterator[None]:
 
 
 class _Server(socketserver.ThreadingTCPServer):
-    allow_reuse_address = True
+    allow_reuse_address = REUSE_ADDRESS
     daemon_threads = True
     block_on_close = False
     request_queue_size = 128

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import signal
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
 
-from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK
+from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK, accept
+from dibs.system.sockets import connected_pair
 
 
 class Stopped(BaseException):
@@ -23,21 +23,23 @@ class Signals:
         self.stops = 0
         self._is_interrupting = False
         self._changes: list[int] = []
-        self._reader, self._writer = socket.socketpair()
+        self._reader, self._writer = connected_pair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
 
     def __enter__(self) -> Signals:
-        self._former = {
-            signal.SIGTERM: signal.signal(signal.SIGTERM, self._stop),
-            signal.SIGINT: signal.signal(signal.SIGINT, self._stop),
-            GROW: signal.signal(GROW, self._grow),
-            SHRINK: signal.signal(SHRINK, self._shrink),
-            CHILD_EXIT: signal.signal(CHILD_EXIT, self._ignore),
+        handlers = {
+            signal.SIGTERM: self._stop,
+            signal.SIGINT: self._stop,
+            GROW: self._grow,
+            SHRINK: self._shrink,
+            CHILD_EXIT: self._ignore,
         }
+        self._former = {number: signal.signal(number, each) for number, each in handlers.items() if number}
         if signal.getsignal(HANG_UP) is not signal.SIG_IGN:  # under nohup, the worker must outlive its terminal
             self._former[HANG_UP] = signal.signal(HANG_UP, self._hang_up)
         self._former_descriptor = signal.set_wakeup_fd(self._writer.fileno(), warn_on_full_buffer=False)
+        accept(signal.SIGTERM)
         return self
 
     def __exit__(

@@ -14,6 +14,8 @@ from dibs.system.signals import SHRINK, blocked
 
 def unstoppable(terminal: TextIO) -> TextIO:
     """Return a stream to the same terminal whose writes never cause SIGTTOU."""
+    if SHRINK is None:
+        return terminal
     file = io.BufferedWriter(_Terminal(terminal.fileno(), "w", closefd=False))
     return io.TextIOWrapper(file, terminal.encoding, terminal.errors, line_buffering=True)
 
