@@ -80,13 +80,14 @@ def disk_space(path: Path) -> DiskSpace:
 
         usage = shutil.disk_usage(path)
         return DiskSpace(usage.total, usage.free, is_read_only=False, is_out_of_inodes=False)
-    disk = os.statvfs(path)
-    return DiskSpace(
-        total_bytes=disk.f_blocks * disk.f_frsize,
-        free_bytes=disk.f_bavail * disk.f_frsize,
-        is_read_only=bool(disk.f_flag & os.ST_RDONLY),
-        is_out_of_inodes=bool(disk.f_files) and not disk.f_favail,  # Btrfs has no limit, and reports 0 for both
-    )
+    else:  # noqa: RET505
+        disk = os.statvfs(path)
+        return DiskSpace(
+            total_bytes=disk.f_blocks * disk.f_frsize,
+            free_bytes=disk.f_bavail * disk.f_frsize,
+            is_read_only=bool(disk.f_flag & os.ST_RDONLY),
+            is_out_of_inodes=bool(disk.f_files) and not disk.f_favail,  # Btrfs has no limit, and reports 0 twice
+        )
 
 
 def file_uri(path: Path) -> str:

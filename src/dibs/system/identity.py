@@ -12,7 +12,8 @@ def host_name() -> str:
         import socket  # noqa: PLC0415
 
         return socket.gethostname()
-    return os.uname().nodename
+    else:  # noqa: RET505
+        return os.uname().nodename
 
 
 def boot_id() -> str:
@@ -25,20 +26,22 @@ def boot_id() -> str:
         if read is not None:
             read(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0))
         return text.value.decode()
-    if sys.platform == "win32":
+    elif sys.platform == "win32":  # noqa: RET505
         return ""
-    try:
-        with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123 -- pathlib takes 5 ms to import
-            return file.read().strip()
-    except OSError:
-        return ""
+    else:
+        try:
+            with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123 -- pathlib is slow to import
+                return file.read().strip()
+        except OSError:
+            return ""
 
 
 def user_id() -> int:
     """Return the user whose permissions this process has. Root is 0. On Windows, all users and owners are 0."""
     if sys.platform == "win32":
         return 0
-    return os.geteuid()
+    else:  # noqa: RET505
+        return os.geteuid()
 
 
 def parent_pid() -> int:

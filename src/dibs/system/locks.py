@@ -44,7 +44,8 @@ def lock_holders(path: Path, kind: Literal["READ", "WRITE"], wanted: range) -> l
                 if int(fields[6]) < wanted.stop and wanted.start <= end:
                     pids.append(int(fields[4]))
         return pids
-    return []
+    else:  # noqa: RET505
+        return []
 
 
 def is_held(lock: threading.RLock) -> bool:

@@ -25,11 +25,12 @@ def find_filesystem(directory: Path) -> str:
         from dibs.system.windows.mounts import find_remote_filesystem  # noqa: PLC0415
 
         return find_remote_filesystem(directory)
-    if sys.platform == "darwin":
+    elif sys.platform == "darwin":  # noqa: RET505
         import psutil  # noqa: PLC0415 -- slow to import
 
         return _type_at(directory, ((each.mountpoint, each.fstype) for each in psutil.disk_partitions(all=True)))
-    return filesystem_of(directory, _read_mounts())
+    else:
+        return filesystem_of(directory, _read_mounts())
 
 
 def filesystem_of(directory: Path, mountinfo: str) -> str:

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from dibs.system.files import give_away
-from dibs.system.posix.locks import try_lock
-
 assert sys.platform != "win32"
+
+from dibs.system.files import give_away  # noqa: E402
+from dibs.system.posix.locks import try_lock  # noqa: E402
 
 #: The kqueue of macOS misses the end of a FIFO (https://github.com/golang/go/issues/24164).
 REPORTS_DEATHS = sys.platform == "linux"

@@ -1,6 +1,6 @@
 """The Windows side of each subject, and the means to call the Windows API. It can be imported only on Windows.
 
-Each module asserts the platform after its imports, so that type checkers skip it for other systems.
+Each module asserts the platform before it imports from dibs, so that type checkers skip it for other systems.
 """
 
 from __future__ import annotations

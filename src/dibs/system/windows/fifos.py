@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from dibs.system.windows.locks import try_lock
-
 assert sys.platform == "win32"
+
+from dibs.system.windows.locks import try_lock  # noqa: E402
 
 REPORTS_DEATHS = False
 

@@ -8,9 +8,9 @@ import sys
 from ctypes.wintypes import DWORD, HANDLE, LPCWSTR, LPVOID
 from pathlib import Path
 
-from dibs.system.windows import declare, last_error
-
 assert sys.platform == "win32"
+
+from dibs.system.windows import declare, last_error  # noqa: E402
 
 #: What other opens may do meanwhile.
 SHARE_READ, SHARE_WRITE, SHARE_DELETE = 1, 2, 4

@@ -9,10 +9,10 @@ import sys
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPVOID
 from pathlib import Path
 
-from dibs.system.windows import declare, last_error
-from dibs.system.windows.files import SHARE_DELETE, SHARE_READ, open_sharing
-
 assert sys.platform == "win32"
+
+from dibs.system.windows import declare, last_error  # noqa: E402
+from dibs.system.windows.files import SHARE_DELETE, SHARE_READ, open_sharing  # noqa: E402
 
 #: Locked bytes cannot be read, so the lock is on a byte far beyond any content.
 _OFFSET = 1 << 30

@@ -6,9 +6,9 @@ import sys
 from ctypes.wintypes import LPCWSTR, UINT
 from pathlib import Path
 
-from dibs.system.windows import declare
-
 assert sys.platform == "win32"
+
+from dibs.system.windows import declare  # noqa: E402
 
 _DRIVE_REMOTE = 4
 _drive_type = declare("GetDriveTypeW", UINT, LPCWSTR)
