@@ -11,12 +11,14 @@ _RANK = {"dead": 1, "cancelled": 2, "done": 3}
 def random_records(seed, size=10):
     """Return the enqueue of a flow with retries, replays and ends of its members, shuffled and with duplicates."""
     dice, records = random.Random(seed), []
+    is_wide = seed % 3 > 0
+    reach = size if is_wide else 2
     for number in range(size):
         job, flow = f"{seed}-{number}", f"flow-{seed}"
-        names = dice.sample(range(number), min(number, dice.randrange(4)))
+        names = dice.sample(range(number)[-reach:], min(number, reach, dice.randrange(not is_wide, 4)))
         inputs = tuple((f"{seed}-{name}", dice.random() < 0.7, True) for name in names)
         records.append(Record(job, flow, 1, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs))
-        for version in range(2, 2 + dice.choice([0, 0, 0, 1, 2] if inputs else [1, 1, 2, 3])):
+        for version in range(2, 2 + dice.choice([0] * (3 if is_wide else 15) + [1, 2] if inputs else [1, 1, 2, 3])):
             state = dice.choice(["ready", "done", "done", "dead", "dead", "dead", "cancelled"])
             records.append(Record(job, flow, version, state, version, b"7", state))
     records += dice.sample(records, 5)

@@ -61,6 +61,21 @@ def test_a_batch_of_ends_takes_as_many_statements_as_one_end(new_clerk):
     assert traffic(range(1)) == traffic(range(1, 200)) == (4, 8)
 
 
+def test_a_failure_travels_down_a_long_flow_in_few_round_trips(new_clerk):
+    clerk = new_clerk()
+    table = FlowTable(clerk.connection)
+    ladder = [tuple((str(name), True, False) for name in range(number)[-2:]) for number in range(2000)]
+    with clerk.changing():
+        table.apply([Record(str(job), "f", 1, "pending", 1, inputs=inputs) for job, inputs in enumerate(ladder)])
+    before = clerk.connection.round_trips
+
+    with clerk.changing():
+        effects = table.apply([records.following("0", "dead", 2)])
+
+    assert [cause.id for _, cause in effects.stalled] == ["0"] * 1999
+    assert clerk.connection.round_trips - before < 60
+
+
 @pytest.mark.parametrize("is_analyzed", [False, True])
 def test_no_statement_reads_other_members_whatever_the_statistics_say(postgres_world, new_clerk, is_analyzed):
     clerk = new_clerk()

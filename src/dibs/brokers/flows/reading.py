@@ -38,6 +38,14 @@ def steps(connection: Connection, jobs: Collection[str]) -> dict[str, Step]:
     return {row[0]: Step(*row) for row in connection.execute(statements.STEPS, (listed(jobs),))}
 
 
+def inputs(connection: Connection, jobs: Collection[str]) -> dict[str, list[tuple[str, bool, bool]]]:
+    """Return the inputs of each job, as in `Record.inputs`."""
+    found: dict[str, list[tuple[str, bool, bool]]] = {job: [] for job in jobs}
+    for job, name, must_succeed, needs_result in connection.execute(statements.INPUTS, (listed(jobs),)):
+        found[job].append((name, bool(must_succeed), bool(needs_result)))
+    return found
+
+
 def causes(connection: Connection, letters: Collection[str]) -> dict[str, Cause]:
     """Describe the dead letters that `Step.cause` names."""
     if not letters:

@@ -6,7 +6,7 @@ duplicate changes nothing, and a replay counts back.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import msgspec
@@ -112,6 +112,11 @@ def decide(step: Step) -> State:
     if step.awaited:
         return "pending"
     return "skipped" if step.needed_cancelled else "stalled" if step.needed_dead else "ready"
+
+
+def first_cause(needed: Iterable[Step | None]) -> str | None:
+    """Return the dead letter that stalls a job, given its inputs that must succeed, in order."""
+    return next((step.cause or step.job for step in needed if step and SEEN.get(step.state) == "dead"), None)
 
 
 def _weight(state: State, version: int) -> tuple[bool, int, int]:

@@ -18,7 +18,6 @@ FLOW_COLUMNS = ("flow", "namespace", "steps", "unfinished", "pending", "stalled"
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The condition of dibs_flows_over.
 _OVER = "unfinished = 0 AND stalled = 0"
-_OF_INPUT = "FROM dibs_steps AS step WHERE step.job = edge.input"
 
 #: A condition for other statements: the job with the id `{}` belongs to a flow that can still advance.
 IS_IN_UNFINISHED_FLOW = """coalesce((
@@ -37,19 +36,13 @@ NEEDED_ENDS = f"""
 SELECT {NEEDED_END} FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
 WHERE edge.job {IDS} AND needs_result = 1 AND step.job = edge.input
 """
-FIRST_CAUSES = f"""
-SELECT job, (
-    SELECT (SELECT coalesce(cause, step.job) {_OF_INPUT}) FROM dibs_inputs AS edge
-    WHERE edge.job = stalled.job AND must_succeed = 1 AND (SELECT state {_OF_INPUT}) IN ('dead', 'stalled')
-    ORDER BY place LIMIT 1)
-FROM dibs_steps AS stalled WHERE job {IDS}
-"""
 # A released job no longer waits, even if one of its inputs was replayed.
 UNFINISHED_INPUTS = f"""
 WITH RECURSIVE above (id, state) AS (
     SELECT job, state FROM dibs_steps WHERE job {IDS}
     UNION
-    SELECT input, (SELECT step.state {_OF_INPUT}) FROM above CROSS JOIN dibs_inputs AS edge
+    SELECT input, (SELECT step.state FROM dibs_steps AS step WHERE step.job = edge.input)
+    FROM above CROSS JOIN dibs_inputs AS edge
     WHERE above.state IN ('pending', 'stalled') AND edge.job = above.id
 )
 SELECT id FROM above WHERE state IN ('pending', 'ready', 'released', 'stalled')
@@ -61,6 +54,15 @@ WHERE edge.job = ? AND step.job = edge.input ORDER BY place
 
 # Served by dibs_inputs_of.
 DEPENDENTS = f"SELECT input, job, must_succeed FROM dibs_inputs WHERE input {IDS}"
+# Nearest first. The recursion stops at the limit.
+BELOW = f"""
+WITH RECURSIVE below (id) AS (
+    SELECT job FROM dibs_inputs WHERE input {IDS}
+    UNION
+    SELECT edge.job FROM below CROSS JOIN dibs_inputs AS edge WHERE edge.input = below.id
+)
+SELECT id FROM below LIMIT ?
+"""
 NEEDED_BY = """
 SELECT step.job, task, state FROM dibs_inputs AS edge CROSS JOIN dibs_steps AS step
 WHERE edge.input = ? AND step.job = edge.job ORDER BY edge.job

@@ -9,7 +9,7 @@ It begins no transaction and takes no lock: writers of one flow must take turns.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Literal
 
@@ -159,12 +159,10 @@ class HoldingFlowTable(FlowTable):
         execute, jobs = self._connection.execute, (listed(step.job for step in steps),)
         calls = dict(execute(statements.CALLS, jobs).fetchall())
         ends = {job: (result, detail) for job, detail, result in execute(statements.ENDS, jobs)}
-        inputs: dict[str, list[tuple[str, bool, bool]]] = defaultdict(list)
-        for job, name, must_succeed, needs_result in execute(statements.INPUTS, jobs):
-            inputs[job].append((name, bool(must_succeed), bool(needs_result)))
+        inputs = reading.inputs(self._connection, [step.job for step in steps])
         records = []
         for step in steps:
-            own, (result, detail) = tuple(inputs.get(step.job, ())), ends[step.job]
+            own, (result, detail) = tuple(inputs[step.job]), ends[step.job]
             state = _recorded_state(step, has_all_inputs=len(own) == step.inputs)
             data = result if state in SEEN else calls.get(step.job)
             head = step.job, step.flow, step.version, state, step.changed

@@ -1,13 +1,15 @@
 """One application of records to the tables, in memory as far as possible.
 
 It reads the steps of the records, and then follows the edges level by level, as long as something ends or stops being
-ended. A level costs two reads, or three if a job stalls, whatever the number of records.
+ended. A level costs two reads, or four if a job stalls, whatever the number of records. A change that travels far,
+such as a failure at the start of a long chain, reads ever more levels at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -22,6 +24,13 @@ from dibs.brokers.tables.connection import Connection
 #: What the dependents know of a job: its end and, if it is stalled, its cause.
 _Shown = tuple[End | None, str | None]
 _UNFINISHED: _Shown = None, None
+#: A job's end before and after a change, and the time of that change.
+_Change = tuple[End | None, End | None, int]
+
+#: The levels that are read one by one.
+_SHALLOW = 3
+#: The least jobs that are read ahead, and the most inputs that are read for a job that may not stall.
+_FEW = 64
 
 
 @dataclass(slots=True)
@@ -75,47 +84,47 @@ class Update:
         #: The steps as they were, or None if they are new, and as they are.
         self._old: dict[str, Step | None] = {}
         self._steps: dict[str, Step] = {}
+        #: The last record that counted for each job.
+        self._records: dict[str, Record] = {}
+        #: The edges that are known, in both directions.
+        self._inputs: dict[str, Sequence[tuple[str, bool, bool]]] = {}
+        self._dependents: dict[str, list[tuple[str, bool]]] = {}
         #: What the counts of its dependents say about a job, if that may differ from its old step.
         self._shown: dict[str, _Shown] = {}
-        #: The last record that counted, and the last inputs, of the steps whose rows do not have them yet.
-        self._records: dict[str, Record] = {}
-        self._inputs: dict[str, Sequence[tuple[str, bool, bool]]] = {}
-        #: The jobs whose rows are outdated, in order, and the new ones that have a row.
-        self._unwritten: dict[str, None] = {}
-        self._added: set[str] = set()
 
     def run(self, records: Sequence[Record]) -> Effects:
         """Apply the records."""
         self._load(_named(records))
         self._follow(records)
-        self._count_inputs()
-        touched = list(self._unwritten)
+        self._store_inputs()
+        touched, level = list(self._records), 0
         while touched:
             self._decide(touched)
-            touched = self._tell_dependents(touched)
+            changes = self._find_changes(touched)
+            if unknown := [job for job in changes if job not in self._dependents]:
+                (self._load_dependents if level < _SHALLOW else self._read_ahead)(unknown)
+            touched, level = self._tell_dependents(changes), level + 1
         return self._finish()
-
-    def _load(self, jobs: Iterable[str]) -> None:
-        if missing := [job for job in dict.fromkeys(jobs) if job not in self._old]:
-            self._old.update(dict.fromkeys(missing))
-            for step in reading.steps(self._connection, missing).values():
-                self._old[step.job], self._steps[step.job] = step, replace(step)
 
     def _follow(self, records: Iterable[Record]) -> None:
         for record in records:
             if (step := rules.follow(self._steps.get(record.job), record)) is not None:
-                self._steps[record.job], self._records[record.job], self._unwritten[record.job] = step, record, None
+                self._steps[record.job], self._records[record.job] = step, record
                 if record.inputs:
                     self._inputs[record.job] = record.inputs
                 if record.children:
                     self._follow(record.children)
 
-    def _count_inputs(self) -> None:
+    def _store_inputs(self) -> None:
         """Count new inputs as they were before these records. Their changes then arrive as for any dependent."""
+        self._delete(statements.DELETE_INPUTS, [job for job in self._inputs if self._old[job] is not None])
+        rows = []
         for job, inputs in self._inputs.items():
-            for name, must_succeed, _ in inputs:
+            for place, (name, must_succeed, needs_result) in enumerate(inputs):
+                rows.append((job, place, name, int(must_succeed), int(needs_result)))
                 if (old := self._old[name]) is not None:
                     rules.count(self._steps[job], None, SEEN.get(old.state), old.changed, must_succeed)
+        self._write(statements.ADD_INPUT, rows)
 
     def _decide(self, jobs: Iterable[str]) -> None:
         stalled = []
@@ -125,96 +134,108 @@ class Update:
                 step.state, step.cause = state, None
             if state == "stalled":
                 stalled.append(job)
-        if stalled:
-            self._write()
-            for job, cause in self._connection.execute(statements.FIRST_CAUSES, (listed(stalled),)).fetchall():
-                self._steps[job].cause, self._unwritten[job] = cause, None
+        self._load_inputs(stalled)
+        for job in stalled:
+            needed = (self._steps.get(name) for name, must_succeed, _ in self._inputs[job] if must_succeed)
+            self._steps[job].cause = rules.first_cause(needed)
 
-    def _tell_dependents(self, jobs: Iterable[str]) -> list[str]:
-        """Count the changes of these jobs in their dependents, and return those."""
-        changes: dict[str, tuple[End | None, End | None, int]] = {}
+    def _find_changes(self, jobs: Iterable[str]) -> dict[str, _Change]:
+        """Return the changes of these jobs that their dependents have not counted."""
+        changes = {}
         for job in jobs:
             step, old = self._steps[job], self._old[job]
             before = self._shown.get(job) or (_UNFINISHED if old is None else (SEEN.get(old.state), old.cause))
             if (after := (SEEN.get(step.state), step.cause)) != before:
                 self._shown[job], changes[job] = after, (before[0], after[0], step.changed)
-        if not changes:
-            return []
-        self._write_inputs()
-        edges = self._connection.execute(statements.DEPENDENTS, (listed(changes),)).fetchall()
-        self._load(job for _, job, _ in edges)
+        return changes
+
+    def _tell_dependents(self, changes: Mapping[str, _Change]) -> list[str]:
+        """Count these changes, and return the jobs whose counts they are in."""
         touched: dict[str, None] = {}
-        for name, job, must_succeed in edges:
-            if (dependent := self._steps.get(job)) is not None:
-                rules.count(dependent, *changes[name], must_succeed)
-                touched[job] = None
-        self._unwritten |= touched
+        for name, change in changes.items():
+            for job, must_succeed in self._dependents[name]:
+                if (dependent := self._steps.get(job)) is not None:
+                    rules.count(dependent, *change, must_succeed)
+                    touched[job] = None
         return list(touched)
 
+    def _load(self, jobs: Iterable[str]) -> None:
+        if missing := [job for job in dict.fromkeys(jobs) if job not in self._old]:
+            self._old.update(dict.fromkeys(missing))
+            for step in reading.steps(self._connection, missing).values():
+                self._old[step.job], self._steps[step.job] = step, replace(step)
+
+    def _load_dependents(self, jobs: Collection[str]) -> None:
+        self._dependents |= {job: [] for job in jobs}
+        edges = self._connection.execute(statements.DEPENDENTS, (listed(jobs),)).fetchall()
+        for name, job, must_succeed in edges:
+            self._dependents[name].append((job, must_succeed))
+        self._load(job for _, job, _ in edges)
+
+    def _load_inputs(self, jobs: Iterable[str]) -> None:
+        if missing := [job for job in jobs if job not in self._inputs]:
+            found = reading.inputs(self._connection, missing)
+            self._inputs |= found
+            self._load(name for inputs in found.values() for name, _, _ in inputs)
+
+    def _read_ahead(self, jobs: Collection[str]) -> None:
+        """Load the dependents of these jobs, and of as many further ones as have been visited so far."""
+        most = max(_FEW, len(self._dependents))
+        below = [job for (job,) in self._connection.execute(statements.BELOW, (listed(jobs), most))]
+        self._load_dependents([job for job in dict.fromkeys((*jobs, *below)) if job not in self._dependents])
+        self._load_inputs(job for job in below if job in self._steps and self._steps[job].inputs <= _FEW)
+
     def _finish(self) -> Effects:
+        changed = [step for job, step in self._steps.items() if step != self._old[job]]
         effects = Effects()
         stalled: list[Step] = []
         lists = {"ready": effects.ready, "pending": effects.pending, "stalled": stalled, "skipped": effects.skipped}
-        flows: dict[str, _FlowRow] = {}
-        for job, step in self._steps.items():
-            if step == (old := self._old[job]):
-                continue
-            if (flow := flows.get(step.flow)) is None:
-                flow = flows[step.flow] = _FlowRow(step.flow, self._prefix)
-            flow.add(step, 1)
-            if old is not None:
-                flow.add(old, -1)
-            effects.before[job] = None if old is None else old.state
-            if old is not None and (old.state, old.version, old.cause) == (step.state, step.version, step.cause):
-                if step.state == "pending":
-                    effects.progressed.append(step)
-                continue
-            if old is not None and old.state == "released":
-                effects.finished_runs.append((job, old.version))
-            lists.get(step.state, effects.ended).append(step)
+        for step in changed:
+            old = self._old[step.job]
+            effects.before[step.job] = None if old is None else old.state
+            if old is None or (old.state, old.version, old.cause) != (step.state, step.version, step.cause):
+                lists.get(step.state, effects.ended).append(step)
+                if old is not None and old.state == "released":
+                    effects.finished_runs.append((step.job, old.version))
+            elif step.state == "pending":
+                effects.progressed.append(step)
         if not self._holds_calls:
             for step in effects.ready:
-                step.state, self._unwritten[step.job] = "released", None
-        self._write()
-        self._write_rows(statements.COUNT_FLOW, [astuple(flows[flow]) for flow in sorted(flows)])
-        causes = reading.causes(self._connection, {step.cause for step in stalled if step.cause})
+                step.state = "released"
+        self._store_steps(changed)
+        self._count_flows(changed)
+        causes = reading.causes(self._connection, {step.cause or "" for step in stalled})
         effects.stalled = [(step, causes[step.cause or ""]) for step in stalled]
         return effects
 
-    def _write(self) -> None:
-        self._write_inputs()
-        added, ended, changed = [], [], []
-        for job in self._unwritten:
-            row = astuple(self._steps[job])
-            if (record := self._records.get(job)) is None:
-                changed.append(row)
-                continue
-            row += record.detail, record.data if record.state == "done" else None
-            (ended if self._has_row(job) else added).append(row)
+    def _store_steps(self, steps: Iterable[Step]) -> None:
+        added: list[tuple[Any, ...]] = []
+        replaced, counted = added.copy(), added.copy()
+        for step in steps:
+            if (record := self._records.get(step.job)) is None:
+                counted.append(astuple(step))
+            else:
+                row = *astuple(step), record.detail, record.data if record.state == "done" else None
+                (added if self._old[step.job] is None else replaced).append(row)
+        self._write(statements.ADD_STEP, added)
+        self._write(statements.SET_END, replaced)
+        self._write(statements.SET_STEP, counted)
         if self._holds_calls:
-            self._delete(statements.DELETE_CALLS, [row[0] for row in ended])
+            self._delete(statements.DELETE_CALLS, [row[0] for row in replaced])
             calls = [(job, each.data) for job, each in self._records.items() if each.data and each.state not in SEEN]
-            self._write_rows(statements.ADD_CALL, calls)
-        self._write_rows(statements.ADD_STEP, added)
-        self._write_rows(statements.SET_END, ended)
-        self._write_rows(statements.SET_STEP, changed)
-        self._added.update(row[0] for row in added)
-        self._records, self._unwritten = {}, {}
+            self._write(statements.ADD_CALL, calls)
 
-    def _write_inputs(self) -> None:
-        inputs, self._inputs = self._inputs, {}
-        self._delete(statements.DELETE_INPUTS, [job for job in inputs if self._has_row(job)])
-        rows = [
-            (job, place, name, int(must_succeed), int(needs_result))
-            for job, own in inputs.items()
-            for place, (name, must_succeed, needs_result) in enumerate(own)
-        ]
-        self._write_rows(statements.ADD_INPUT, rows)
+    def _count_flows(self, steps: Iterable[Step]) -> None:
+        flows: dict[str, _FlowRow] = {}
+        for step in steps:
+            if (flow := flows.get(step.flow)) is None:
+                flow = flows[step.flow] = _FlowRow(step.flow, self._prefix)
+            flow.add(step, 1)
+            if (old := self._old[step.job]) is not None:
+                flow.add(old, -1)
+        self._write(statements.COUNT_FLOW, [astuple(flows[flow]) for flow in sorted(flows)])
 
-    def _has_row(self, job: str) -> bool:
-        return self._old[job] is not None or job in self._added
-
-    def _write_rows(self, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+    def _write(self, statement: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:
             self._connection.executemany(statement, rows)
 

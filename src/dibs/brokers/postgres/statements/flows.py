@@ -41,6 +41,9 @@ SELECT {statements.NEEDED_END} FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.
 _UNFINISHED_INPUTS = statements.UNFINISHED_INPUTS.replace(
     "dibs_inputs AS edge", "LATERAL (SELECT job, input FROM dibs_inputs WHERE job = above.id OFFSET 0) AS edge"
 )
+_BELOW = statements.BELOW.replace(
+    "dibs_inputs AS edge", "LATERAL (SELECT job, input FROM dibs_inputs WHERE input = below.id OFFSET 0) AS edge"
+)
 _WAITS_FOR = f"SELECT step.job, task, state FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job = ? ORDER BY place"
 _NEEDED_BY = """
 SELECT step.job, task, state FROM (SELECT job FROM dibs_inputs WHERE input = ? OFFSET 0) AS edge,
@@ -56,6 +59,7 @@ REPLACED = {
     statements.COUNT_FLOW: ByColumns(_COUNT_FLOWS),
     statements.NEEDED_ENDS: _NEEDED_ENDS,
     statements.UNFINISHED_INPUTS: _UNFINISHED_INPUTS,
+    statements.BELOW: _BELOW,
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,
 }

@@ -1,0 +1,209 @@
+"""What the tables of flows tell a broker."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from dibs.brokers.flows import reading, records, statements
+from dibs.brokers.flows.contract import Cause, Count, FlowSummary, LinkedJob
+from dibs.brokers.flows.records import Record, following
+from dibs.brokers.flows.table import FlowTable, HoldingFlowTable
+from dibs.brokers.tables import schema
+from dibs.ledger.job_info import Progress
+from dibs.model.flows import InputEnd, Stencil, with_membership
+from dibs.model.message import Message
+
+
+@pytest.fixture
+def connection():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        yield connection
+
+
+@pytest.fixture
+def table(connection):
+    schema.create(connection)
+    return FlowTable(connection)
+
+
+@pytest.fixture
+def holding():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        yield HoldingFlowTable(connection)
+
+
+def member(job, *needs, any_end=(), flow="f", version=1):
+    inputs = (*((name, True, True) for name in needs), *((name, False, True) for name in any_end))
+    return Record(job, flow, version, "pending" if inputs else "ready", 1, b"call", "", "task", "q", inputs)
+
+
+def end(job, state="done", at=2, **more):
+    return following(job, state, at, **more)
+
+
+def jobs(steps):
+    return sorted(step.job for step in steps)
+
+
+def batch(size):
+    names = [f"m{number}" for number in range(size)]
+    return [*map(member, names), member("total", *names)]
+
+
+def test_a_job_is_ready_once_when_its_inputs_are_done(table):
+    first = table.apply(batch(2))
+
+    halfway = table.apply([end("m1", result=b"1"), end("m1", result=b"9")])
+    last = table.apply([end("m0", detail="too large")])
+
+    assert (jobs(first.ready), jobs(first.pending)) == (["m0", "m1"], ["total"])
+    assert (halfway.ready, [step.progress for step in halfway.progressed]) == ([], [Progress(1, 2)])
+    assert (jobs(last.ready), last.before, last.finished_runs) == (
+        ["total"],
+        {"m0": "released", "total": "pending"},
+        [("m0", 1)],
+    )
+    assert table.ends_of(["total"]) == {
+        "total": [InputEnd("m0", "done", None, "too large"), InputEnd("m1", "done", b"1")]
+    }
+    assert table.apply([end("m0")]).ready == []
+
+
+def test_a_death_stalls_a_long_chain_and_a_replay_continues_it(table):
+    chain = [member("0"), *(member(str(number + 1), str(number)) for number in range(1500))]
+    table.apply([*chain, member("cleanup", any_end=["1500"])])
+
+    death = table.apply([end("0", "dead", detail="failed: Oops")])
+    (told,) = table.ends_of(["cleanup"])["cleanup"]
+    replay = table.apply([end("0", "ready")])
+
+    assert (len(death.stalled), jobs(death.ready)) == (1500, ["cleanup"])
+    assert {cause for _, cause in death.stalled} == {Cause("0", "task", "failed: Oops")}
+    assert told.detail == "dependency: It depends on job 0 (task), which is dead: failed: Oops"
+    assert (len(replay.pending), jobs(replay.ready)) == (1500, ["0"])
+    assert len(table.unfinished_inputs(["1500"])) == 1500
+    assert table.unfinished_inputs(["cleanup"]) == []
+
+
+def test_a_cancel_reaches_unfinished_and_stalled_inputs_only(table):
+    table.apply([*map(member, "abc"), member("stalled", "b"), member("last", "a", "stalled", "c")])
+    table.apply([end("a"), end("b", "dead")])
+
+    assert sorted(table.unfinished_inputs(["last", "unknown"])) == ["c", "stalled"]
+
+
+def test_a_record_without_a_version_does_not_bring_back_a_forgotten_job(table):
+    assert table.apply([end("gone"), end("gone", "ready")]).before == {}
+    assert table.page("", 1) == []
+
+
+def test_of_two_fan_outs_only_the_first_has_children(holding):
+    def fan_out(child):
+        stencil = Stencil()
+        stencil.add(child, must_succeed=True)
+        parent = with_membership(Message(body=stencil.write(b"{}"), queue="q", id="p", task="t"), "p", 2)
+        children = [with_membership(Message(body=b"{}", queue="q", id=child, task="t"), "p", 1)]
+        return records.fanned_out(parent, children, 1, with_calls=True), children
+
+    (first, children), (second, _) = fan_out("a"), fan_out("b")
+
+    holding.apply(records.decode(records.encode([first, second, first])))
+
+    assert jobs(holding.page("", 9)) == ["a", "p"]
+    assert holding.calls(["a", "b"]) == {"a": children[0]}
+
+
+def test_a_ready_job_follows_its_inputs_until_it_is_taken(holding):
+    holding.apply([member("a"), member("early", any_end=["a"]), member("late", any_end=["a"]), end("a", "dead", 50)])
+
+    (taken,) = holding.take_ready("q", 1)
+    replay = holding.apply([end("a", "ready", 60)])
+
+    assert (taken.job, taken.changed, jobs(replay.pending)) == ("early", 50, ["late"])
+    assert holding.count_waiting() == {("pending", "q"): 1, ("ready", "q"): 1}
+    assert jobs(holding.waiting("q", "pending", 5)) == ["late"]
+
+
+def test_results_beyond_the_limit_are_not_read(table, monkeypatch):
+    monkeypatch.setattr(reading, "MOST_BYTES", 3000)
+    table.apply([*batch(4), *(end(f"m{number}", result=b"1" * 2000) for number in range(4))])
+
+    ends = table.ends_of(["total"])["total"]
+
+    assert sorted(len(each.result or b"") for each in ends) == [0, 0, 2000, 2000]
+
+
+def test_links_count_all_neighbours_and_list_the_dead_ones_first(table):
+    table.apply(batch(30))
+    table.apply([*(end(f"m{number}") for number in range(29)), end("m29", "dead", detail="crashed")])
+
+    links = table.links("total")
+
+    assert (links.flow, links.cause) == ("f", Cause("m29", "task", "crashed"))
+    assert links.waits_for.counts == [Count("task", "dead", 1), Count("task", "done", 29)]
+    assert [job.id for job in links.waits_for.first] == ["m29", *(f"m{number}" for number in range(19))]
+    assert table.links("m3").needed_by.first == [LinkedJob("total", "task", "dead")]
+    assert table.steps(["total"])["total"].progress == Progress(30, 30, "1 dead")
+    assert table.summary() == FlowSummary(stalled_flows=1, stalled_jobs=1, causes=[links.cause])
+
+
+def test_a_summary_counts_one_namespace(connection, table):
+    FlowTable(connection, "shop.").apply(batch(2))
+
+    assert table.summary() == FlowSummary()
+    assert FlowTable(connection, "shop.").summary() == FlowSummary(
+        unfinished_flows=1, unfinished_jobs=3, pending_jobs=1
+    )
+
+
+def test_a_flow_is_forgotten_in_pages_when_no_job_is_unfinished_or_stalled(connection, table):
+    table.apply([*batch(2), end("m0"), end("m1", "dead")])
+    assert table.finished(100, 5) == []
+    table.apply([end("m1", "cancelled", 7)])
+    assert (table.finished(6, 5), table.finished(7, 5)) == ([], ["f"])
+
+    assert [table.forget(["f"], 2), table.forget(table.finished(7, 5), 2)] == [2, 1]
+
+    for name in ("dibs_flows", "dibs_steps", "dibs_inputs"):
+        assert connection.execute(f"SELECT * FROM {name}").fetchall() == []
+
+
+def test_a_dump_of_a_half_forgotten_flow_does_not_revive_a_skipped_job(holding):
+    holding.apply([*batch(1), end("m0", "cancelled")])
+
+    holding.forget(["f"], 1)
+
+    assert [(record.job, record.state) for page in holding.dump(5) for record in page] == [("total", "cancelled")]
+
+
+def test_the_end_of_a_member_costs_the_same_in_a_large_flow():
+    def instructions(size):
+        with closing(sqlite3.connect(":memory:")) as connection:
+            table, counted = HoldingFlowTable(connection), []
+            table.apply(batch(size))
+            connection.set_progress_handler(lambda: counted.append(1), 1)
+            table.apply([end(step.job, result=b"1") for step in table.take_ready("q", 5)])
+            return len(counted)
+
+    assert instructions(3000) == instructions(10)
+
+
+def test_only_the_summaries_read_a_whole_table(connection):
+    HoldingFlowTable(connection)
+    scanning = set()
+    for name, text in vars(statements).items():
+        if name.isupper() and isinstance(text, str) and text.split()[0] in {"SELECT", "WITH", "DELETE"}:
+            plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", [None] * text.count("?"))
+            if any(
+                row[3].startswith("SCAN") and row[3].split()[1] not in {"json_each", "above", "below"} for row in plan
+            ):
+                scanning.add(name)
+
+    assert scanning == {"SUMMARY", "SOME_CAUSES", "COUNT_STEPS"}
+
+
+@pytest.mark.parametrize("body", [b"", b"text", records.encode([Record("a", "f", 1, "lost", 1)])])
+def test_an_invalid_message_is_refused(body):
+    with pytest.raises(ValueError, match="invalid records"):
+        records.decode(body)
