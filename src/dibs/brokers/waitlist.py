@@ -65,7 +65,7 @@ class Waitlist:
         self.remove(ticket.token)
         serial = self._last_serial = self._serials[ticket.token] = self._last_serial + 1
         self._tickets[serial] = ticket
-        if ticket.keys.unique:
+        if ticket.keys.unique and not ticket.keys.is_member:
             self._by_unique.setdefault(ticket.keys.unique, set()).add(serial)
         for queue in ticket.keys.waits_in(ticket.queue):
             if ticket.expires is not None:
@@ -80,7 +80,7 @@ class Waitlist:
         if (serial := self._serials.pop(token, None)) is None:
             return
         ticket = self._tickets.pop(serial)
-        if unique := ticket.keys.unique:
+        if (unique := ticket.keys.unique) and not ticket.keys.is_member:
             self._by_unique[unique].remove(serial)
             if not self._by_unique[unique]:
                 del self._by_unique[unique]

@@ -414,7 +414,7 @@ def test_bodies_are_not_kept_as_objects_and_a_step_loads_only_some(server):
     assert [len(order.jobs) for order in worker.orders if order.jobs] == [8, 8, 4]
 
 
-@pytest.mark.parametrize(("channel_max", "largest"), [(2047, 500), (105, 1995)])
+@pytest.mark.parametrize(("channel_max", "largest"), [(2047, 500), (106, 1995)])
 def test_channels_hold_few_jobs_unless_the_capacity_needs_more(server, channel_max, largest):
     intake = Intake("jobs", server.owner, server.backlog, bool)
 

@@ -1,4 +1,4 @@
-"""Answers questions from the owner's state: the counts of queues, the use of limits, and why a job waits."""
+"""Answers questions from the owner's state: the counts of queues, the use of limits, why a job waits, and flows."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.flow_state import FlowState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
 from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
 
@@ -21,9 +22,10 @@ _JOBS_PER_SECOND = 10_000
 class Answers:
     """Reads the state, and never changes it."""
 
-    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry) -> None:
+    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, flows: FlowState) -> None:
         self._backlog = backlog
         self._registry = registry
+        self._flows = flows
         self._report = GateReport(limits=[])
         #: The time, number of jobs and limits for which `_report` was made.
         self._reported_at = self._reported_jobs = 0
@@ -39,6 +41,10 @@ class Answers:
                 return Answer(question.id, report=msgspec.structs.replace(report, is_full=is_full))
             case "blockers":
                 return Answer(question.id, blockers=self._find_blockers(question.job_id, overrides, now))
+            case "links":
+                return Answer(question.id, links=self._flows.table.links(question.job_id))
+            case "summary":
+                return Answer(question.id, summary=self._flows.summary())
             case _:
                 assert_never(question.topic)
 
@@ -46,13 +52,14 @@ class Answers:
         """Count the due jobs. A job in an unreported order counts, or `--burst` could exit just before it arrives."""
         received = {token for peer in self._registry.peers.values() for token in peer.report.holds}
         jobs = self._backlog.jobs.values()
-        return dict(Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received))
+        counts = Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received)
+        return dict(counts + self._flows.releases.count_ready())
 
     def _make_report(self, overrides: Mapping[str, int], now: int) -> GateReport:
         jobs, numbers = self._backlog.jobs.values(), (self._registry.declared_limits, overrides)
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
-            self._report = make_report((self._group(job, now) for job in jobs), *numbers)
+            self._report = make_report((self._group(job, now) for job in jobs if job.has_keys), *numbers)
             self._reported_at, self._reported_jobs, self._reported_numbers = now, len(jobs), numbers
         return self._report
 

@@ -34,6 +34,11 @@ _DELETE = "DELETE FROM payloads WHERE rowid = ?"
 _EMPTY: dict[str, Any] = {}
 
 
+def flow_lane(queue: str) -> str:
+    """Return the waitlist's name for a queue's members of flows. They wait apart: older workers cannot run them."""
+    return f"{queue}\0flows"
+
+
 class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     """The part of a job that stays in memory."""
 
@@ -55,6 +60,8 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     is_admitted: bool = False
     #: It was cancelled while a worker held it.
     is_cancelled: bool = False
+    #: It comes from the log of flows, so it has no receipt and is never published.
+    is_member: bool = False
 
     @property
     def ticket(self) -> Ticket:
@@ -62,13 +69,18 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
         message = self.message
         return Ticket(
             token=self.token,
-            queue=message.queue,
+            queue=flow_lane(message.queue) if self.is_member else message.queue,
             keys=self.keys,
             priority=message.priority,
             place=self.place,
             due=message.due,
             expires=message.expires,
         )
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether it is unique or limited. A member of a flow may be neither."""
+        return bool(self.keys.unique or self.keys.limit)
 
     def is_due(self, now: int) -> bool:
         """Return whether its delay is over."""
@@ -84,8 +96,9 @@ class GatedJobs:
         #: The tokens of each job id. RabbitMQ does not refuse a duplicate id.
         self.tokens: dict[str, list[str]] = {}
         self.size_bytes = 0
-        self._payloads = sqlite3.connect("")  # never committed, so SQLite writes only what exceeds the cache
-        self._payloads.executescript(_CREATE)
+        #: It is never committed, so SQLite writes only what exceeds the cache. The tables of flows are in it too.
+        self.database = sqlite3.connect("")
+        self.database.executescript(_CREATE)
 
     @property
     def is_crowded(self) -> bool:
@@ -103,7 +116,7 @@ class GatedJobs:
             message=replace(
                 message, queue=sys.intern(stamp.queue), body=b"", headers=_EMPTY, properties=_EMPTY, error=None
             ),
-            row=self._payloads.execute(_INSERT, (payload,)).lastrowid,
+            row=self.database.execute(_INSERT, (payload,)).lastrowid,
             size_bytes=len(payload),
         )
         self.tokens.setdefault(message.id, []).append(job.token)
@@ -112,7 +125,7 @@ class GatedJobs:
 
     def load(self, job: GatedJob) -> Message:
         """Return a job's whole message."""
-        (payload,) = self._payloads.execute(_SELECT, (job.row,)).fetchone()
+        (payload,) = self.database.execute(_SELECT, (job.row,)).fetchone()
         body, headers, properties, error = msgspec.msgpack.decode(payload)
         message = replace(job.message, body=body, headers=headers, properties=properties, error=error)
         return with_keys(message, job.keys) if job.keys.queues else message
@@ -141,8 +154,8 @@ class GatedJobs:
         if not tokens:
             del self.tokens[job.message.id]
         self.size_bytes -= job.size_bytes
-        self._payloads.execute(_DELETE, (job.row,))
+        self.database.execute(_DELETE, (job.row,))
 
     def close(self) -> None:
         """Delete the temporary database."""
-        self._payloads.close()
+        self.database.close()

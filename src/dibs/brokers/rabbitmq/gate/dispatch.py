@@ -35,10 +35,10 @@ class Dispatcher:
                 self._hand_over(peer, peer.selection)
         workers = [peer for peer in peers if peer.report.offer.takes is None]
         self._release(workers, now)
-        queues = _queues_of(workers)
+        queues = {queue for peer in workers for queue in peer.lanes}
         startable = {queue for queue in queues if self._waitlist.peek(queue, now) is not None}
         for peer in workers:
-            _hint(peer, has_more=not startable.isdisjoint(peer.report.offer.queues))
+            _hint(peer, has_more=not startable.isdisjoint(peer.lanes))
         if self._budget <= 0:
             return now
         return min((at for at in map(self._waitlist.next_time, queues) if at and at > now), default=None)
@@ -48,7 +48,7 @@ class Dispatcher:
 
         `gains_room` means that a full owner can read more jobs after this step, even if it selects none.
         """
-        queues, is_due = set(peer.report.offer.queues), peer.report.offer.takes == "ready"
+        queues, is_due = set(peer.lanes), peer.report.offer.takes == "ready"
         tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]
         peer.selection = deque(ticket.token for ticket in sorted(tickets, key=lambda ticket: ticket.place))
         peer.needs_selection = is_full and (gains_room or bool(tickets))  # unread jobs will take their places
@@ -67,9 +67,10 @@ class Dispatcher:
 
     def _release(self, workers: Sequence[Peer], now: int) -> None:
         """Give the best job whose keys have room to the worker with the most room, until one of them runs out."""
+        lanes = {peer: set(peer.lanes) for peer in workers}
         while self._budget > 0:
             workers = [peer for peer in workers if peer.room > 0]
-            heads = self._heads(queues := _queues_of(workers), now)
+            heads = self._heads(queues := set[str]().union(*map(lanes.__getitem__, workers)), now)
             if not heads:
                 return
             ticket = min(heads, key=lambda head: (-head.priority, head.place))
@@ -77,7 +78,7 @@ class Dispatcher:
             if queue not in queues:
                 queue = min(queues.intersection(ticket.keys.queues))
                 job.message = replace(job.message, queue=queue)
-            serving = (peer for peer in workers if queue in peer.report.offer.queues)
+            serving = (peer for peer in workers if queue in lanes[peer])
             peer = max(serving, key=lambda peer: peer.room)
             self._assign(peer, job, needs_keys=not ticket.is_expired(now))
 
@@ -91,10 +92,6 @@ class Dispatcher:
             message = mark_undeclared(message, self._registry.declared_limits)
         self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message))
         self._budget -= job.size_bytes
-
-
-def _queues_of(peers: Iterable[Peer]) -> set[str]:
-    return {queue for peer in peers for queue in peer.report.offer.queues}
 
 
 def _hint(peer: Peer, *, has_more: bool) -> None:

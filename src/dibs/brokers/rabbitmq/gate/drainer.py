@@ -32,11 +32,19 @@ _DOING = "taking unique and limited jobs"
 class Drainer:
     """One pass over the jobs of some queues. Used by one thread. Its methods raise a `BrokerError`."""
 
-    def __init__(self, context: GateContext, leader: GateLeader, queues: Sequence[str], state: PurgeState) -> None:
-        """Connect. `leader` becomes the owner if no worker runs."""
+    def __init__(
+        self,
+        context: GateContext,
+        leader: GateLeader,
+        queues: Sequence[str],
+        state: PurgeState,
+        *,
+        flows: bool = False,
+    ) -> None:
+        """Connect. `leader` becomes the owner if no worker runs. See `Offer` for `flows`."""
         self._timeout = context.timeout
         self._leader = leader
-        self._offer = Offer(list(queues), takes=state)
+        self._offer = Offer(list(queues), takes=state, flows=flows)
         self._batch: list[Assignment] = []
         self._is_over = self._is_lost = False
         self._heard = 0.0

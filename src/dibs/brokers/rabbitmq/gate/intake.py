@@ -24,8 +24,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: The prefetch of a consumer, in jobs and in bytes. An acknowledgement behind 5,000 jobs takes the server over 1 ms.
 _WINDOW, _WINDOW_BYTES = 500, 32 * 1024 * 1024
-#: The connection's channels that are left for reports, publishing and declaring.
-_SPARE_CHANNELS = 4
+#: The connection's channels that are left for reports, the log of flows, publishing and declaring.
+_SPARE_CHANNELS = 5
 
 
 class Intake:

@@ -22,6 +22,7 @@ from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.backlog import GatedJobs
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
+from dibs.brokers.rabbitmq.gate.flow_link import FlowLink
 from dibs.brokers.rabbitmq.gate.inbox import to_inbox
 from dibs.brokers.rabbitmq.gate.intake import Intake
 from dibs.brokers.rabbitmq.gate.leader_state import RESIGN_AFTER, LeaderState, Step
@@ -82,6 +83,7 @@ class GateLeader:
             try:
                 await self._term.run()
             finally:
+                self._term.flows.close()
                 self._term = None
 
     async def _announce(self, connection: Connection) -> None:
@@ -107,8 +109,11 @@ class _Term:
         self.owner = LeaderState(backlog, context.control, worker=worker, max_silence=silence)
         self.news, self._answered, self._finished = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._intake = Intake(self._names.gate_jobs, self.owner, backlog, self.news.set)
-        self._is_elected = self._is_blocked = self._is_rejected = self._is_finishing = False
-        #: The number of unconfirmed messages to the gate's two queues.
+        self.flows = FlowLink(context, connection, self.owner.flows, self._recorder, self)
+        self._is_elected = self._is_blocked = self._is_rejected = False
+        #: The log's marker after which it stops. None until it is asked to.
+        self._last_marker: int | None = None
+        #: The number of unconfirmed messages to the gate's queues.
         self._unconfirmed = 0
         self._farewell = Gone(os.urandom(8).hex())
 
@@ -119,17 +124,20 @@ class _Term:
         while True:
             is_full = self.owner.reads_jobs and not await self._intake.grow(self._connection)
             self.news.clear()
-            is_last = self._is_finishing
+            is_last = self._last_marker is not None and self.owner.flows.has_read(self._last_marker)
             if time.monotonic() >= tick_at:
                 tick_at = time.monotonic() + TICK
                 if not self._is_blocked:  # no worker can report during a server alarm
                     self.owner.tick()
             step = self.owner.step(now_ms(), is_full=is_full)
+            flows = self.owner.flows.take_step(now_ms(), is_last=is_last)
+            await self.flows.carry_out(flows, may_open=self.owner.reads_jobs)
             await self._carry_out(step)
             if is_last:
                 break
             if not step.to_jobs:  # otherwise the first consumer of jobs may be due
-                due_in = TICK if step.next_at is None else (step.next_at - now_ms()) / 1000
+                next_at = min(filter(None, (step.next_at, flows.next_at)), default=None)
+                due_in = TICK if next_at is None else (next_at - now_ms()) / 1000
                 await _wait(self.news, min(due_in, tick_at - time.monotonic()))
         await asyncio.gather(*(reach_queue(channel, self._names.gate_jobs) for channel in self._intake.channels))
         self._finished.set()
@@ -138,7 +146,7 @@ class _Term:
     async def finish(self) -> None:
         """Stop after the reports that are in the queue now."""
         if not self._is_blocked:
-            self._publish([protocol.to_reports(self._farewell, self._names)])
+            self.publish([protocol.to_reports(self._farewell, self._names)])
             await self._finished.wait()
 
     async def _wait_for_election(self) -> None:
@@ -157,7 +165,8 @@ class _Term:
     def _on_report(self, channel: Channel, tag: int, body: bytes) -> None:
         signal = protocol.decode(body)
         self._is_elected = True
-        self._is_finishing |= signal == self._farewell
+        if signal == self._farewell:
+            self._last_marker = self.owner.flows.log.request_marker()
         self.owner.on_report(signal, (channel, tag))
         self.news.set()
 
@@ -169,16 +178,14 @@ class _Term:
             await self._recorder.write(step.records)
         self._check()
         if step.copies:
-            self._publish([address_to_gate(message, stamp, names, stamp.token) for message, stamp in step.copies])
-            while not await self._wait_for(lambda: not self._unconfirmed, RESIGN_AFTER * TICK):
-                if not self._is_blocked:
-                    raise BrokerUnavailable(f"Queue {names.gate_jobs!r} does not confirm messages.")
+            copies = [address_to_gate(message, stamp, names, stamp.token) for message, stamp in step.copies]
+            await self.store(copies)
         self._acknowledge(step.acknowledged)
         parts = [(part, inbox) for inbox, signal in step.to_inboxes for part in to_inbox(signal, inbox, names)]
         if parts:
             self._publisher.publish(parts)
-        self._publish([protocol.to_reports(signal, names) for signal in step.to_reports])
-        self._publish([protocol.to_jobs(marker, names) for marker in step.to_jobs])
+        self.publish([protocol.to_reports(signal, names) for signal in step.to_reports])
+        self.publish([protocol.to_jobs(marker, names) for marker in step.to_jobs])
         if sum(len(part.body) for part, _ in parts) >= STEP_BYTES:  # keeps the write buffer small
             await self._wait_for(lambda: not self._publisher.pending_count, TICK)
 
@@ -192,7 +199,15 @@ class _Term:
             if channel in self._intake.channels:
                 self._intake.held -= len(tags)
 
-    def _publish(self, envelopes: list[Envelope]) -> None:
+    async def store(self, envelopes: list[Envelope]) -> None:
+        """See `Term.store`."""
+        self.publish(envelopes)
+        while not await self._wait_for(lambda: not self._unconfirmed, RESIGN_AFTER * TICK):
+            if not self._is_blocked:
+                raise BrokerUnavailable(f"Queue {envelopes[0].routing_key!r} does not confirm messages.")
+
+    def publish(self, envelopes: list[Envelope]) -> None:
+        """See `Term.publish`."""
         if envelopes:
             self._unconfirmed += len(envelopes)
             self._publisher.publish([(envelope, "") for envelope in envelopes])

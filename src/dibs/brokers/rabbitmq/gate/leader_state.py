@@ -5,13 +5,16 @@ A new owner starts and merges nothing until it has taken over:
 1. It reads the reports up to its marker. Requeued ones come first, so it knows every worker of a former owner.
 2. It begins a higher term, and waits until each of those workers has reported that term or is gone.
 3. It reads the jobs up to its marker. Only their order and merging depend on this, not the limits.
+
+Members of flows come from `FlowState`, which reads its own log after step 2.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
+from collections.abc import Iterator
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -19,6 +22,8 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate.answers import Answers
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES, Dispatcher
+from dibs.brokers.rabbitmq.gate.flow_releases import is_member_token
+from dibs.brokers.rabbitmq.gate.flow_state import FlowState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Gone, Marker, Order, Question, Report, Signal
 from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.ledger import entries
@@ -64,6 +69,15 @@ class Step(msgspec.Struct):
     next_at: int | None = None
 
 
+class _Deferred(NamedTuple):
+    """A question, a selection, or the tokens of orphans, with the markers for which it waits."""
+
+    marker: int
+    log_marker: int
+    work: Question | Peer | list[str]
+    receipt: object
+
+
 class LeaderState:
     """One term. A receipt is any value but None by which the caller acknowledges a delivery."""
 
@@ -76,15 +90,17 @@ class LeaderState:
         self._waitlist = Waitlist()
         self.registry = WorkerRegistry(self._waitlist, max_silence=max_silence)
         self._dispatcher = Dispatcher(backlog, self.registry, self._waitlist)
-        self._answers = Answers(backlog, self.registry)
+        self.flows = FlowState(self._name, backlog.database, control, self, worker=worker)
+        self._answers = Answers(backlog, self.registry, self.flows)
         self._step = Step(to_reports=[Marker(self._name)])
         self._ticks = self._silence = 0
         #: Whether the takeover is complete.
         self.is_ready = False
         #: The counts of the last marker that was sent to the queue of jobs, and of the last one that came back.
         self._marker_sent = self._marker_read = 0
-        #: Questions and selections, each with the marker for which it waits and its receipt.
-        self._deferred: deque[tuple[int, Question | Peer, object]] = deque()
+        self._deferred: deque[_Deferred] = deque()
+        #: The members that a lost worker held. Their ends may be in the unread part of the log.
+        self._orphans: set[str] = set()
         self._arrivals: deque[GatedJob | CancelNotice] = deque()
         #: The receipts of replaced reports, each with its tick.
         self._spent: deque[tuple[int, object]] = deque()
@@ -150,11 +166,33 @@ class LeaderState:
         elif isinstance(signal, Marker) and signal.owner == self._name:
             self._marker_read = max(self._marker_read, signal.count)
 
+    def start_member(self, message: Message, stamp: Stamp) -> None:
+        """See `MemberGate.start_member`."""
+        if stamp.token not in self._ended:
+            job = self._backlog.add(message, stamp)
+            job.is_member = job.is_admitted = True
+            job.since = self._ticks
+            self._line_up(job.token)
+
+    def end_member(self, token: str) -> None:
+        """See `MemberGate.end_member`."""
+        self._end(token)
+
+    def interrupt_member(self, token: str) -> bool:
+        """See `MemberGate.interrupt_member`."""
+        holders = self.registry.holders.get(token, ())
+        for peer in holders:
+            peer.cancelled.append(token)
+        if (job := self._backlog.jobs.get(token)) is not None:
+            job.is_cancelled = True
+        return bool(holders) or token in self._ended or token in self._orphans
+
     def tick(self) -> None:
         """Record that `TICK` seconds have passed."""
         self._ticks += 1
         self._silence += 1
         self.registry.tick()
+        self.flows.tick()
         # A purge on the server may have removed a marker.
         if not self.registry.term or self._silence >= _PROBE_AFTER:
             self._step.to_reports.append(Marker(self._name))
@@ -171,6 +209,7 @@ class LeaderState:
         """
         self._check_term()
         self._take_over(is_full=is_full)
+        self.flows.read()
         if self.is_ready:
             self._admit(now)
             if self._arrivals:
@@ -197,7 +236,7 @@ class LeaderState:
             if self.registry.has_all_answers:
                 self._send_marker()
             return
-        if self._deferred and self._deferred[-1][0] > self._marker_sent:
+        if self._deferred and self._deferred[-1].marker > self._marker_sent:
             self._send_marker()
         if is_full:  # a marker would not come back
             self._marker_read = self._marker_sent
@@ -212,23 +251,40 @@ class LeaderState:
         self._marker_sent += 1
         self._step.to_jobs.append(Marker(self._name, self._marker_sent))
 
-    def _defer(self, work: Question | Peer, receipt: object) -> None:
-        """Postpone work until all jobs that were enqueued before it have been read."""
-        self._deferred.append((self._marker_sent + 1, work, receipt))
+    def _defer(self, work: Question | Peer | list[str], receipt: object) -> None:
+        """Postpone work until all jobs and records that were stored before it have been read."""
+        self._deferred.append(_Deferred(self._marker_sent + 1, self.flows.log.request_marker(), work, receipt))
+
+    def _take_deferred(self) -> Iterator[_Deferred]:
+        while self._deferred and self._deferred[0].marker <= self._marker_read:
+            if not self.flows.has_read(self._deferred[0].log_marker):
+                return
+            yield self._deferred.popleft()
 
     def _decide(self, now: int, *, is_full: bool) -> None:
         overrides = self._control.limits
         self._waitlist.set_numbers({**self.registry.declared_limits, **overrides})
         self._apply_cancels(now)
+        self.flows.advance(now)
         questions = []
-        while self._deferred and self._deferred[0][0] <= self._marker_read:
-            _, work, receipt = self._deferred.popleft()
-            if isinstance(work, Peer):
+        for _, _, work, receipt in self._take_deferred():
+            if isinstance(work, list):
+                self._orphans.difference_update(work)
+                for token in work:
+                    self._line_up(token)
+                self._apply_cancels(now)
+            elif isinstance(work, Peer):
+                offer = work.report.offer
+                if offer.flows and not self.flows.start_more(offer.queues, now):
+                    self._step.next_at = now
+                    self._defer(work, None)
+                    continue
                 self._dispatcher.select(work, now, is_full=is_full, gains_room=self._drops_copies)
             else:
                 questions.append(work)
                 self._step.acknowledged.append(receipt)
-        self._step.next_at = self._dispatcher.dispatch(now)
+        next_at = self._dispatcher.dispatch(now)
+        self._step.next_at = self._step.next_at or next_at
         for question in questions:
             answer = self._answers.answer(question, overrides, now, is_full=is_full)
             self._step.to_inboxes.append((question.inbox, answer))
@@ -265,16 +321,23 @@ class LeaderState:
         self._spent.append((self._ticks, peer.receipt))
         for token, hold in peer.report.holds.items():
             self._count_returns(token, hold.returns + 1)  # the same result if the next owner reads the report again
-        for token in self.registry.remove(peer):
+        tokens = self.registry.remove(peer)
+        if orphans := list(filter(is_member_token, tokens)):
+            self._orphans.update(orphans)
+            self._defer(orphans, None)
+        for token in tokens:
             self._line_up(token)
 
     def _count_returns(self, token: str, returns: int) -> None:
+        if is_member_token(token):
+            self.flows.count_returns(token, returns)
         if (job := self._backlog.jobs.get(token)) is None:
             if not self.is_ready:
                 self._returns[token] = max(returns, self._returns.get(token, 0))
         elif returns > job.message.returns:
             job.message = replace(job.message, returns=returns)
-            self._stale.add(token)
+            if not job.is_member:
+                self._stale.add(token)
 
     # Arrivals and merges
 
@@ -356,7 +419,7 @@ class LeaderState:
 
     def _line_up(self, token: str) -> None:
         job = self._backlog.jobs.get(token)
-        if job is not None and job.is_admitted and token not in self.registry.holders:
+        if job is not None and job.is_admitted and token not in self.registry.holders and token not in self._orphans:
             self._waitlist.add(job.ticket)
             if job.is_cancelled or job.message.id in self._control.cancels:
                 self._unchecked.add(job.message.id)
@@ -391,6 +454,10 @@ class LeaderState:
             for peer in holders:
                 peer.cancelled.append(job.token)
             return
+        if job.is_member:
+            self._waitlist.remove(job.token)
+            self.flows.request_cancel(job.message.id)
+            return
         message = self._backlog.load(job)
         ended = entries.ended(message, Cancelled(), self._worker, now)
         self._step.records.append((ended, message.properties.get("reply_to")))
@@ -403,7 +470,7 @@ class LeaderState:
         jobs, size = self._backlog.jobs, 0
         while jobs and (oldest := next(iter(jobs.values()))).since + RENEW_AFTER <= self._ticks:
             self._backlog.touch(oldest, self._ticks)
-            if oldest.is_spared or oldest.token not in self.registry.holders:
+            if not oldest.is_member and (oldest.is_spared or oldest.token not in self.registry.holders):
                 self._stale.add(oldest.token)
             oldest.is_spared = True
         for token in list(islice(self._stale, _STEP_RENEWALS)):

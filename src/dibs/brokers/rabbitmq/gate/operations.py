@@ -6,7 +6,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,9 +18,11 @@ from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
+from dibs.brokers.rabbitmq.queues.flow_log import log_batch
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
-from dibs.model.message import now_ms
+from dibs.model.headers import FLOW
+from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 
@@ -65,7 +67,7 @@ class RabbitGate:
         report = make_report((), {}, self.overrides())
         if not self._is_in_use():
             return report
-        answer = self._ask("report")
+        answer = self.ask("report")
         if answer is not None and answer.report is not None:
             report = answer.report
             if not report.is_full:
@@ -75,7 +77,7 @@ class RabbitGate:
     def blockers(self, job_id: str) -> list[Blocker]:
         """Ask the owner why a job waits. See `Gate.blockers`."""
         self._read_control()
-        answer = self._ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
+        answer = self.ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
         return [] if answer is None else answer.blockers
 
     def overrides(self) -> dict[str, int]:
@@ -135,7 +137,7 @@ class RabbitGate:
         return msgspec.structs.replace(selection, ids=selection.ids.union(merged.values()))
 
     def purge(self, queue: str) -> int:
-        """Delete the due gated jobs of a queue, and return their number."""
+        """Delete the due gated jobs of a queue, and return their number. For its flow, a member is cancelled."""
         if (leader := self.stand_by()) is None:
             return 0
         from dibs.brokers.rabbitmq.gate.drainer import Drainer  # noqa: PLC0415 -- most apps never need it
@@ -143,9 +145,10 @@ class RabbitGate:
         count = 0
         with (
             contextlib.closing(leader),
-            contextlib.closing(Drainer(self.context, leader, [queue], "ready")) as drainer,
+            contextlib.closing(Drainer(self.context, leader, [queue], "ready", flows=True)) as drainer,
         ):
             while jobs := drainer.take():
+                self._cancel_members([job.message for job in jobs if FLOW in job.message.headers])
                 drainer.end(jobs)
                 count += len(jobs)
                 if self.context.has_ledger:
@@ -164,12 +167,29 @@ class RabbitGate:
         self.context.producer().link.run(self.context.declare, self.context.timeout, "declaring the gate's queues")
         return GateLeader(self.context)
 
+    def is_in_use(self) -> bool:
+        """Read the control stream, and return whether the namespace has a gate."""
+        self._read_control()
+        return self._is_in_use()
+
+    def ask(self, topic: Topic, job_id: str = "") -> Answer | None:
+        """Return the owner's answer, or None if there is no owner."""
+        return self._open_rpc_client().ask(topic, job_id, self.context.timeout)
+
     def close(self) -> None:
         """Close the connection for questions."""
         with self._lock:
             rpc_client, self._rpc_client = self._rpc_client, None
         if rpc_client is not None:
             rpc_client.close()
+
+    def _cancel_members(self, messages: Sequence[Message]) -> None:
+        if messages:
+            from dibs.brokers.flows import records  # noqa: PLC0415 -- most apps never need it
+
+            body = records.encode([records.ended(message, "cancelled", now_ms()) for message in messages])
+            batch = log_batch([(messages[0].id, body)], self.context.names)
+            self.context.producer().publish(batch, self.context.timeout)
 
     def _is_in_use(self) -> bool:
         if self._is_found or self._is_used_here() or GATE in self.context.control.features:
@@ -193,9 +213,6 @@ class RabbitGate:
             return self._ledger().merged_into(ids)
         except (LedgerUnavailable, AccessRefused, UsageError):  # the owner still knows its recent merges
             return {}
-
-    def _ask(self, topic: Topic, job_id: str = "") -> Answer | None:
-        return self._open_rpc_client().ask(topic, job_id, self.context.timeout)
 
     def _open_rpc_client(self) -> RpcClient:
         with self._lock:

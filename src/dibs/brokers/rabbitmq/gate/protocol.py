@@ -7,19 +7,23 @@ from typing import Literal
 import msgspec
 
 from dibs.brokers.contract import PurgeState
+from dibs.brokers.flows.contract import FlowSummary, Links
 from dibs.brokers.gate import Blocker, GateReport
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
+from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.keys import Keys
 from dibs.model.message import Message, new_id
 
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0
+#: The AMQP property `type` of an owner's message in the log of flows.
+OWNER_KIND = "dibs.owner"
 
 #: An order's number: the owner's term, and a count within that term.
 Number = tuple[int, int]
-Topic = Literal["counts", "report", "blockers"]
+Topic = Literal["counts", "report", "blockers", "links", "summary"]
 
 
 class _Fields(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -132,9 +136,27 @@ class Answer(_Fields, frozen=True, tag="answer"):
     counts: dict[str, int] = {}
     report: GateReport | None = None
     blockers: list[Blocker] = []
+    links: Links | None = None
+    summary: FlowSummary | None = None
 
 
-Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer
+class LogPart(_Fields, frozen=True, tag="part"):
+    """A part of encoded records that an owner stores in the log of flows. They count once all parts are read."""
+
+    owner: str
+    id: str
+    index: int
+    count: int
+    data: bytes
+
+
+class Returns(_Fields, frozen=True, tag="returns"):
+    """In the log of flows: `Hold.returns` of members, by token."""
+
+    counts: dict[str, int]
+
+
+Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | LogPart | Returns
 _DECODER = msgspec.msgpack.Decoder(Signal)
 
 
@@ -155,6 +177,11 @@ def to_reports(signal: Report | Gone | Marker | Question, names: Names) -> Envel
 def to_jobs(signal: Marker | CancelNotice, names: Names) -> Envelope:
     """Address a message to the queue of jobs."""
     return Envelope(names.exchange, names.gate_jobs, _header(), msgspec.msgpack.encode(signal))
+
+
+def to_flows(signal: Marker | LogPart | Returns, names: Names) -> Envelope:
+    """Address a message to the log of flows."""
+    return to_log(msgspec.msgpack.encode(signal), names, kind=OWNER_KIND)
 
 
 def _header() -> bytes:

@@ -1,4 +1,4 @@
-"""Writes the owner's merges and cancellations to the ledger, and notifies the processes that wait for those jobs."""
+"""Writes the owner's merges, cancels and flows to the ledger, and notifies the processes that wait for those jobs."""
 
 from __future__ import annotations
 
@@ -32,6 +32,11 @@ class Recorder:
         confirms = [self._send(records[start : start + _RECORD_ENTRIES]) for start in starts]
         if confirms and all(confirm.done() for confirm in self._overdue):
             _, self._overdue = await asyncio.wait(confirms, timeout=_TIMEOUT)
+
+    def write_soon(self, records: Sequence[tuple[Entry, object]]) -> None:
+        """Store records without waiting. Use it for those that the next owner writes again."""
+        for start in range(0, len(records), _RECORD_ENTRIES):
+            self._send(records[start : start + _RECORD_ENTRIES])
 
     def _send(self, records: Sequence[tuple[Entry, object]]) -> asyncio.Future[None]:
         producer = self._producer()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from dibs.brokers.rabbitmq.gate.backlog import flow_lane
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order, Report
 from dibs.brokers.waitlist import Waitlist
 
@@ -45,6 +46,12 @@ class Peer:
     def room(self) -> int:
         """How many more jobs it wants."""
         return self.report.offer.room - len(self.unseen)
+
+    @property
+    def lanes(self) -> list[str]:
+        """The waitlist's queues from which it takes jobs."""
+        offer = self.report.offer
+        return [*offer.queues, *map(flow_lane, offer.queues)] if offer.flows else offer.queues
 
 
 class WorkerRegistry:
@@ -149,7 +156,7 @@ class WorkerRegistry:
         self.holders.setdefault(token, []).append(peer)
         if hold.keys is not None:
             self._waitlist.hold(hold.keys)
-            if hold.keys.unique:
+            if hold.keys.unique and not hold.keys.is_member:
                 self._unique[hold.keys.unique] = token
         self._waitlist.remove(token)
 

@@ -11,7 +11,7 @@ import functools
 import logging
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from pika import exceptions
@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER
 from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe
 from dibs.brokers.rabbitmq.ledger import control
-from dibs.brokers.rabbitmq.ledger.entries import InUse
+from dibs.brokers.rabbitmq.ledger.entries import Entry, InUse
 from dibs.brokers.rabbitmq.ledger.streams import LedgerNames, Streams
 from dibs.errors import BadName, BrokerUnavailable, LedgerUnavailable, QueueMismatch
 from dibs.model.message import now_ms
@@ -231,9 +231,14 @@ class Topology:
 
     async def announce_gate(self, connection: Connection) -> None:
         """Tell all workers and operators that the namespace has unique or limited jobs."""
-        if self._streams is not None and self.may_declare:
+        if self.may_declare:
             with contextlib.suppress(LedgerUnavailable):  # workers with such tasks join the gate without it
-                await control.order(connection, self._streams, [InUse(GATE)])
+                await self.write_control(connection, [InUse(GATE)])
+
+    async def write_control(self, connection: Connection, wanted: Collection[Entry]) -> None:
+        """Store entries in the control stream, unless the ledger is off. Raises as `control.order` does."""
+        if self._streams is not None:
+            await control.order(connection, self._streams, wanted)
 
     async def _ensure_exchanges(self, connection: Connection) -> None:
         """Declare the exchanges for new jobs and for due jobs. Every work queue is bound to both."""
