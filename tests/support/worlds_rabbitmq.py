@@ -117,7 +117,7 @@ class RabbitWorld:
                     channel.queue_delete(name)
                 for name in (f"{names.exchange}.schedules", f"{names.exchange}.schedules.owner"):
                     channel.queue_delete(name)
-                for name in (names.gate_jobs, names.gate_reports):
+                for name in (names.gate_jobs, names.gate_reports, names.flow_log):
                     channel.queue_delete(name)
                 for name in (names.exchange, names.gate, names.ledger, names.control, names.reply, names.roll):
                     channel.exchange_delete(name)

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
     from dibs.brokers.rabbitmq.gate.consumer import GatedConsumer
     from dibs.brokers.rabbitmq.gate.context import GateContext
+    from dibs.brokers.rabbitmq.gate.flows import RabbitFlows
     from dibs.brokers.rabbitmq.gate.operations import RabbitGate
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
     from dibs.brokers.rabbitmq.queues.producer import Producer
@@ -262,6 +263,13 @@ class RabbitBroker:
                     is_used_here=lambda: self._has_sent_gated or any(each.uses_gate for each in self._consumers),
                 )
             return self._open_gate
+
+    @property
+    def flows(self) -> RabbitFlows:
+        """What the gate's owner knows about flows. See `Broker.flows`."""
+        from dibs.brokers.rabbitmq.gate.flows import RabbitFlows  # noqa: PLC0415
+
+        return RabbitFlows(self.gate)
 
     @property
     def ledger(self) -> RabbitLedger:

@@ -83,7 +83,7 @@ class Diagnosis:
         ways = {names.roll: has_roll, names.reply: has_reply}
         denials = await self._denials(connection, there, streams, [way for way in ways if ways[way]])
         if names.gate_jobs in depths and await exists(connection, names.gate_jobs):
-            denials += await _gate_denials(connection, names)
+            denials += await _gate_denials(connection, names, has_log=names.flow_log in depths)
         differences = await asyncio.gather(*(self._compare(connection, queue, depths) for queue in there))
         other_streams = [await _stream_difference(connection, name, self._streams[name]) for name in streams]
         missing_levels, other_levels = await self._levels(connection, depths, unavailable)
@@ -109,7 +109,8 @@ class Diagnosis:
         """Return the number of messages in each queue that exists, and the error of each one that is unavailable."""
         names = self._names
         asked = [name for queue in self._queues for name in _pair(names, queue)]
-        asked += [names.ledger, names.control, names.lost_queue, names.gate_jobs, *map(names.level, range(LEVELS))]
+        asked += [names.ledger, names.control, names.lost_queue, names.gate_jobs, names.flow_log]
+        asked += map(names.level, range(LEVELS))
         depths, unavailable = {}, {}
         answers = await ask_each(asked, partial(Probe().depth, connection))
         blank = [name for queue in self._queues if answers[name := names.stored(queue.name)] == (0, 0)]
@@ -263,12 +264,13 @@ async def _denial(connection: Connection, right: Right, name: str) -> Denial | N
     return Denial(right=right, name=name) if is_denied else None
 
 
-async def _gate_denials(connection: Connection, names: Names) -> list[Denial]:
-    """Return the permissions that unique and limited jobs need and this login lacks."""
+async def _gate_denials(connection: Connection, names: Names, *, has_log: bool) -> list[Denial]:
+    """Return the permissions that the gate needs and this login lacks."""
+    queues = [names.gate_jobs, names.gate_reports, *([names.flow_log] if has_log else [])]
     denials = await asyncio.gather(
         _denial(connection, "configure", f"{names.gate}.inbox.x"),
         _denial(connection, "write", names.gate),
-        *(_denial(connection, "read", queue) for queue in (names.gate_jobs, names.gate_reports)),
+        *(_denial(connection, "read", queue) for queue in queues),
     )
     return [denial for denial in denials if denial is not None]
 

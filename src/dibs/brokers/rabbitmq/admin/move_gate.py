@@ -8,8 +8,11 @@ from collections.abc import Generator, Sequence
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.move_contract import MoveItem, apart
 from dibs.brokers.rabbitmq.gate.drainer import Drainer
+from dibs.brokers.rabbitmq.gate.flows import RabbitFlows
 from dibs.brokers.rabbitmq.gate.leader import GateLeader
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
+from dibs.model.flows import membership_of
+from dibs.model.message import Message
 
 
 class GateSource:
@@ -36,6 +39,14 @@ class GateSource:
                     yield from apart(pieces)
             finally:
                 self.drainer = None
+
+    def is_awaited(self, letter: Message) -> bool:
+        """Tell whether other jobs of its flow may wait for the replay of this dead letter."""
+        if membership_of(letter.headers) is None:
+            return False
+        self._leader = self._leader or self._gate.stand_by()
+        links = None if self._leader is None else RabbitFlows(self._gate).links(letter.id)
+        return links is not None and any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
 
     def close(self) -> None:
         """Resign, if this process became the owner."""

@@ -44,6 +44,8 @@ from dibs.model.message import new_id, now_ms
 from dibs.model.url import Address
 from dibs.text.notices import warn
 
+_AWAITED = "Other jobs of its flow wait for this dead letter. Replay or drop it first."
+
 _T = TypeVar("_T")
 
 
@@ -187,7 +189,10 @@ class RabbitSource:
                 for arrival in arrivals:
                     queue = self._names.undelayed(arrival.routing_key) if is_level else queues[0]
                     if queue in queues:  # else it stays where it is: it is held until the end
-                        pieces.append(_piece(arrival, queue, is_dead=is_dead))
+                        piece = _piece(arrival, queue, is_dead=is_dead)
+                        if is_dead and self._gated.is_awaited(piece.message):
+                            piece = msgspec.structs.replace(piece, flaw=_AWAITED)
+                        pieces.append(piece)
                 yield from apart(pieces)
             if self._refused and not is_level and counts_requeues(reader.channel.connection):
                 self._replace_refused(name)  # in a delay level, a copy would wait from the start

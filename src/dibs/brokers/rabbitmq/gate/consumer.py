@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import os
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pika import exceptions
 
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
+from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.health import GateHealth
 from dibs.brokers.rabbitmq.gate.reservation import Reservation
@@ -24,7 +25,7 @@ from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replace
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
-from dibs.errors import AccessRefused
+from dibs.errors import AccessRefused, DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import Delivery, Message
 from dibs.schedules.members import Member
@@ -32,7 +33,7 @@ from dibs.schedules.members import Member
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.gate.participant import Participant
 
-#: With `ledger=off`, the pause between searches for the gate. The server logs an error for each one that fails.
+#: With `ledger=off`, the pause between searches for the gate. It grows only while the server refuses them.
 _SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
 #: The round trips allowed for subscribing and receiving a plain job, and the maximum of that time in seconds.
 _ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
@@ -160,14 +161,24 @@ class GatedConsumer(RabbitConsumer):
             self.use_gate()
 
     async def _search_gate(self, _: Connection) -> None:
-        for attempt in itertools.count(1):
-            with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both
-                if self.uses_gate or await exists(
-                    await self._receiver.link.connected(), self._context.names.gate_jobs
-                ):
+        """Join the gate once it exists. Any producer can start a flow, which no task of this worker foretells."""
+        from dibs.brokers.rabbitmq.gate.protocol import Marker, to_jobs  # noqa: PLC0415 -- most apps never need it
+
+        names, refusals = self._context.names, 0
+        with contextlib.suppress(exceptions.AMQPError, AccessRefused):  # the receiver reports both
+            if await exists(await self._receiver.link.connected(), names.gate_jobs):
+                self.use_gate()
+        while not self.uses_gate:
+            await asyncio.sleep(_SEARCH.delay_after(refusals + 1))
+            # The server logs an error for each question about a missing queue, but none for a returned message.
+            ask = partial(publish_confirmed, envelopes=[to_jobs(Marker(""), names)])
+            try:
+                states = await asyncio.wrap_future(self._context.producer().link.begin(ask))
+            except (exceptions.AMQPError, DibsError) as error:
+                refusals += isinstance(error, exceptions.ChannelClosedByBroker)
+            else:
+                if PublishState.RETURNED not in states:
                     self.use_gate()
-                    return
-            await asyncio.sleep(_SEARCH.delay_after(attempt))
 
 
 def _is_logged(hold: HeldMessage) -> bool:

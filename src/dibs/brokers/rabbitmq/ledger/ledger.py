@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.tables import history, queries
 from dibs.brokers.tables.ready import ready_times
 from dibs.errors import BrokerBusy
-from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page, Status
+from dibs.ledger.job_info import ENDED, Backlog, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import now_ms
@@ -115,7 +115,7 @@ class RabbitLedger:
         self.refresh()
         follower = self._follower()
         found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
-        if found is None or found.status not in _WAITING:
+        if found is None or found.status in ENDED:
             return found
         told = self._replies().call_roll(self._timeout)
         stream, job_id, enqueued = self._streams.names.control, found.id, found.enqueued
