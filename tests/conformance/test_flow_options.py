@@ -30,9 +30,10 @@ def test_expiry_is_checked_when_the_inputs_have_ended(mill):
     member = mill.number.prepare(1)
     late = mill.total.using(expires=0.01).prepare([member.output])
     job = mill.finish.enqueue([late.ended])
+    expired = now_ms() + 20
 
     with mill.holding(member) as (consumer, (held,)):
-        until(lambda: now_ms() > held.message.enqueued + 1100)
+        until(lambda: now_ms() > expired)
         assert receive_nothing(consumer, within=0.02)
         mill.has("pending", late)
         consumer.settle([(held, Done(b"1", run=a_run()))])
@@ -88,6 +89,7 @@ def test_the_failure_of_a_private_member_shows_nothing_of_it(mill):
 
 
 def test_a_purged_member_cancels_the_jobs_that_need_it(mill):
+    mill.app.queue("other")
     member = mill.number.using(queue="other").prepare(1)
     needy = mill.total.prepare([member.output])
     job = mill.finish.enqueue([member.ended, needy.ended])

@@ -248,7 +248,7 @@ def test_a_member_does_not_carry_the_rest_of_its_flow(mill):
 
 
 def test_a_flow_beyond_the_limits_is_refused_and_nothing_of_it_is_stored(mill, monkeypatch):
-    monkeypatch.setattr("dibs.model.flows.MOST_JOBS", 3)
+    monkeypatch.setattr("dibs.model.flows.MOST_JOBS", 2)
 
     with pytest.raises(MessageTooLarge):
         mill.total.enqueue([mill.number.prepare(value).output for value in range(3)])

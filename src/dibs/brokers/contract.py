@@ -35,6 +35,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
 
 if TYPE_CHECKING:
+    from dibs.brokers.flows.contract import Flows
     from dibs.brokers.gate import Gate
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.model.facts import Facts
@@ -204,7 +205,8 @@ class Broker(Protocol):
     def send(self, messages: Sequence[Message]) -> Merged:
         """Enqueue messages. When this returns, all of them are stored durably (P1 in `tests/GUARANTEES.md`).
 
-        A message with `due` in the future is delayed until then. Missing queues are created.
+        A message with `due` in the future is delayed until then. Missing queues are created. The members of a flow
+        are stored all or none, and one with inputs is pending until they have ended (see `dibs.model.flows`).
 
         Raises:
             BrokerUnavailable, BrokerBusy, MessageTooLarge, AccessRefused, StoreUnusable: nothing was stored.
@@ -268,12 +270,15 @@ class Broker(Protocol):
         """Requeue the selected dead letters in `queue`, with the same id and as attempt 1. Return their number.
 
         A job that dies again during the replay stays dead. A crash during the replay leaves each job ready or dead.
-        Without `has_atomic_settle`, a job may then be both.
+        Without `has_atomic_settle`, a job may then be both. The jobs that a letter has stalled are pending again.
+
+        Raises:
+            UsageError: `selection` names a stalled job, and no dead letter.
         """
         ...
 
     def drop(self, queue: str, selection: Selection) -> int:
-        """Delete the selected dead letters permanently. Return their number."""
+        """Delete the selected dead letters permanently, and cancel the jobs that they stall. Return their number."""
         ...
 
     def purge(self, queue: str, *, state: PurgeState) -> int:
@@ -303,7 +308,8 @@ class Broker(Protocol):
         """Cancel jobs durably. A waiting job is cancelled immediately; a running job is stopped by its worker.
 
         A cancellation that comes too late changes nothing: the first recorded outcome wins. A job that is enqueued
-        later with the same id is not affected.
+        later with the same id is not affected. A pending or stalled job is cancelled together with every unfinished
+        job that it waits for.
         """
         ...
 
@@ -319,6 +325,11 @@ class Broker(Protocol):
     @property
     def gate(self) -> Gate:
         """The unique and limited jobs, and the numbers of the limits."""
+        ...
+
+    @property
+    def flows(self) -> Flows:
+        """The links between the jobs of flows, and the number of unfinished flows."""
         ...
 
     @property
@@ -399,7 +410,8 @@ class Consumer(Protocol):
         its outcome is recorded. The consumer may silently keep the outcome of a lost delivery until that delivery
         returns to it. If it goes to another consumer, the job runs again there and nothing is recorded here.
 
-        The `follow_ups` of a death are enqueued in its transaction, or confirmed before its acknowledgement.
+        The `follow_ups` of a death are enqueued in its transaction, or confirmed before its acknowledgement. So are
+        the children of a fan-out, and the end of a flow's member.
 
         Raises:
             ReceiptLost: names the deliveries that were already settled, or that this consumer has lost and cannot get

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Generator, Sequence
 from functools import partial
 from itertools import islice
+from typing import TYPE_CHECKING
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
 from dibs.brokers.sql import counts
@@ -26,6 +27,9 @@ from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter
 from dibs.text.commands import command
 from dibs.text.spelling import nearest
+
+if TYPE_CHECKING:
+    from dibs.brokers.sql.flow_report import SqlFlows
 
 # Served by the primary key.
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
@@ -186,6 +190,13 @@ class SqlBroker:
     def gate(self) -> SqlGate:
         """The unique and limited jobs."""
         return SqlGate(self._engine, self._ownership)
+
+    @property
+    def flows(self) -> SqlFlows:
+        """The links between the jobs of flows."""
+        from dibs.brokers.sql.flow_report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
+
+        return SqlFlows(self._engine, self._prefix)
 
     @property
     def schedules(self) -> SqlSchedules:

@@ -39,14 +39,17 @@ def request(
     """
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
+    requests: list[tuple[str, int]] = []
     for job_id, state, receipt in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
         if state >= DEAD:
             answers[job_id] = "over"
             continue
         answers[job_id] = "requested" if state == RUNNING else "cancelled"
-        connection.execute(_REQUEST, (job_id, now))
+        requests.append((job_id, now))
         if state == RUNNING:
             receipts.append(receipt)
+    if requests:
+        connection.executemany(_REQUEST, requests)
     return {given: answers[job_id] for given, job_id in jobs.items()}, receipts
 
 

@@ -19,6 +19,7 @@ from dibs.brokers.sql.job_table import Place
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
+from dibs.errors import UsageError
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.selection import Selection
 from dibs.outcome import Cause, DeadLetter, cause_of
@@ -89,8 +90,15 @@ class DeadLetters:
                     yield task, reason, error, queries.read_time(died)
 
     def replay(self, selection: Selection) -> int:
-        """Put the selected letters at the end of the queue, and return their number."""
-        return self._change(lambda changing, places: changing.replay(self._queue, places), selection)
+        """Put the selected letters at the end of the queue, and return their number. See `Broker.replay`."""
+        count = self._change(lambda changing, places: changing.replay(self._queue, places), selection)
+        if selection.ids and not count:
+            with self._reading() as connection:
+                endings = queries.endings(connection, selection.ids, prefix=self._prefix)
+            for job_id, ending in endings.items():
+                if ending.reason == "dependency":
+                    raise UsageError(f"Job {job_id} is not a dead letter: it waits for one. {ending.error}")
+        return count
 
     def drop(self, selection: Selection) -> int:
         """Delete the selected letters, and return their number."""

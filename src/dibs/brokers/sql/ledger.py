@@ -52,14 +52,14 @@ class SqlLedger:
             found = read(id) or read(merges.resolve(connection, [id])[id])
             if found is None or self._prefix + found.queue in self._ownership.foreign_queues(connection):
                 return None
-            return _with_workers(connection, [found])[0]
+            return _completed(connection, [found])[0]
 
     def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
         """Return the known jobs among these. See `Ledger.find`."""
         with self._engine.snapshot() as connection:
             jobs = self._resolve(connection, ids)
             infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now())
-            infos = _with_workers(connection, infos)
+            infos = _completed(connection, infos)
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
@@ -76,7 +76,7 @@ class SqlLedger:
                 after=after,
                 now=self._engine.now(),
             )
-            return msgspec.structs.replace(page, jobs=_with_workers(connection, page.jobs))
+            return msgspec.structs.replace(page, jobs=_completed(connection, page.jobs))
 
     def queues(self) -> frozenset[str]:
         """Return the names of the known queues."""
@@ -167,6 +167,22 @@ class SqlLedger:
     def _is_foreign(self, job_id: str) -> bool:
         with self._engine.snapshot() as connection:
             return not self._resolve(connection, [job_id])
+
+
+def _completed(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:
+    """Return these jobs with the fields that their rows do not have."""
+    return _with_workers(connection, _with_progress(connection, jobs))
+
+
+def _with_progress(connection: Connection, jobs: Sequence[JobInfo]) -> Sequence[JobInfo]:
+    """Return these jobs, with the ended inputs of each pending or stalled one."""
+    waiting = [job.id for job in jobs if job.status == "pending" or job.reason == "dependency"]
+    if not waiting:
+        return jobs
+    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
+
+    steps = FlowTable(connection).steps(waiting)
+    return [msgspec.structs.replace(job, progress=steps[job.id].progress) if job.id in steps else job for job in jobs]
 
 
 def _with_workers(connection: Connection, jobs: Sequence[JobInfo]) -> list[JobInfo]:

@@ -1,4 +1,4 @@
-"""Paces the deletion of finished jobs whose `keep` has passed."""
+"""Paces the deletion of finished jobs whose `keep` has passed, and of finished flows."""
 
 from __future__ import annotations
 
@@ -6,12 +6,18 @@ import math
 import time
 
 from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.sql.transitions import Transaction
 
 #: The jobs that one transaction deletes, which takes a few ms, and the seconds between two.
 _AT_ONCE, _EVERY = 500, 1.0
 #: An idle worker with more to delete rests this many times as long as the last transaction took.
 _REST = 4
+
+# Served by dibs_flows_over.
+_FINISHED_FLOW = (
+    "SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1"
+)
 
 
 class Pruner:
@@ -36,13 +42,23 @@ class Pruner:
             return
         self._next_pruning = now + _EVERY
         self.settled = 0
-        with self._session.read():
-            self._is_behind = self._session.jobs.has_forgettable(self._session.connection)
-        if self._is_behind:
-            self._is_behind = self._session.deleting(self._delete, _AT_ONCE)
-            if self._is_behind and is_idle:
-                self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
+        session = self._session
+        with session.read():
+            flows = session.connection.execute(_FINISHED_FLOW, (self._flows_before(),))  # in the same round trip
+            has_jobs, has_flows = session.jobs.has_forgettable(session.connection), bool(flows.fetchall())
+        self._is_behind = has_jobs and session.deleting(self._delete, _AT_ONCE)
+        self._is_behind |= has_flows and session.deleting(self._delete_steps, _AT_ONCE)
+        if self._is_behind and is_idle:
+            self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
 
     def _delete(self, most: int) -> bool:
         with self._session.write(size=most * 256):
             return Transaction(self._session.connection, self._session.jobs).prune(most) == most
+
+    def _delete_steps(self, most: int) -> bool:
+        with self._session.write(size=most * 256):
+            changing = Transaction(self._session.connection, self._session.jobs)
+            return changing.prune_flows(self._flows_before(), most) == most
+
+    def _flows_before(self) -> int:
+        return self._session.jobs.now() - round(FLOW_KEEP * 1000)

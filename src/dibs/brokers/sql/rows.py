@@ -19,6 +19,7 @@ from dibs.brokers.tables.schema import select_list
 from dibs.errors import JobExists, MessageTooLarge
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
+from dibs.model.headers import FLOW
 from dibs.model.limits import HEADER_DEPTH
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import DeadLetter
@@ -30,6 +31,9 @@ READY, DELAYED, RUNNING, DEAD = 0, 1, 2, 3
 STATE_BITS = 2
 #: The largest body. SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error.
 MAX_BODY_BYTES = 512 * 1024 * 1024
+#: The least seconds for which a member of a flow is kept, so that an end which an older version records is seen.
+#: The links of a finished flow are kept as long.
+FLOW_KEEP = 600.0
 
 
 class MessageRow(msgspec.Struct, gc=False):
@@ -121,10 +125,14 @@ class NewJobs:
         MessageTooLarge: a body is over `body_bytes`.
     """
 
-    __slots__ = ("merged", "messages", "plain", "queues", "rows", "size")
+    __slots__ = ("members", "merged", "messages", "plain", "prefix", "queues", "rows", "size")
 
     def __init__(self, messages: Sequence[Message], prefix: str, body_bytes: int = MAX_BODY_BYTES) -> None:
+        #: In the form in which they are stored. See `pending`.
         self.messages = messages
+        #: The members of flows among them, as they were given.
+        self.members: Sequence[Message] = ()
+        self.prefix = prefix
         #: An estimate of the bytes to write.
         self.size = sum([256 + len(message.body) for message in messages])
         #: Set by the insertion. See `Merged`.
@@ -142,7 +150,11 @@ class NewJobs:
                     f"Message {message.id} has {len(message.body)} bytes; at most {body_bytes} are accepted. "
                     "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
-        self.rows = [to_row(message, prefix) for message in messages]
+        if members := [message for message in messages if FLOW in message.headers]:
+            from dibs.brokers.sql.pending import to_stored  # noqa: PLC0415 -- most programs have no flows
+
+            self.members, self.messages = members, to_stored(messages)
+        self.rows = [to_row(message, prefix) for message in self.messages]
         self.queues = {row.queue for row in self.rows}
 
     @property
@@ -220,7 +232,7 @@ def to_row(message: Message, prefix: str) -> JobRow:
         suspect=message.is_suspect,
         enqueued=message.enqueued,
         unknown_since=message.unknown_since,
-        keep=round(message.keep * 1000),
+        keep=round((max(message.keep, FLOW_KEEP) if FLOW in message.headers else message.keep) * 1000),
         private=message.is_private,
         task=message.task,
         content_type=message.content_type,

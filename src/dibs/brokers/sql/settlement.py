@@ -14,10 +14,10 @@ from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.runs import RunRow
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.ledger.tally import MinuteSums
-from dibs.model.headers import SCHEDULE
+from dibs.model.headers import FLOW, SCHEDULE
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 
 #: `Delivery.receipt`: the job's `seq`, and the number that identifies its claim.
 Receipt = tuple[int, int]
@@ -44,7 +44,7 @@ def is_plain(outcomes: Settled) -> bool:
             return False
         if message.keep <= 0 or message.is_private or len(message.body) > BODY_BYTES:
             return False
-        if message.headers and (KEYS in message.headers or SCHEDULE in message.headers):
+        if message.headers and (KEYS in message.headers or SCHEDULE in message.headers or FLOW in message.headers):
             return False
     return True
 
@@ -65,17 +65,18 @@ class Settlement:
         #: Start, end, worker, reason, error, crashes and receipt.
         self.buried: list[tuple[Any, ...]] = []
         self.released: list[Receipt] = []
-        #: Jobs that are not kept, and those that get a new row for their retry.
+        #: Jobs that are not kept, and those that get a new row for their retry or fan-out.
         self.removed: list[Receipt] = []
         #: Kept jobs that lose their body. A private one also loses its error and headers.
         self.emptied: list[Delivery] = []
-        #: The ids of done jobs with a large body that is not private.
+        #: The ids of the jobs that are done or have fanned out, and had a large body that is not private.
         self.large: list[str] = []
         # For `Transaction.settle`.
         self.ended: list[JobEnded] = []
         self.forgotten: list[str] = []
         self.follow_ups: list[Message] = []
         self.retries: list[tuple[Message, rows.JobRow]] = []
+        self.fan_outs: list[FannedOut] = []
         #: The retries whose tags have changed.
         self.retagged: list[Message] = []
         #: The retried and the released jobs.
@@ -126,6 +127,9 @@ class Settlement:
                 self._keep_log(delivery, run)
                 self._retry(delivery, delay, retry, run)
                 self.returning.append(retry)
+            case FannedOut(run=run):
+                self._keep_log(delivery, run)
+                self._fan_out(delivery, outcome)
             case Released():
                 self.released.append(delivery.receipt)
                 self.returning.append(message)
@@ -171,6 +175,17 @@ class Settlement:
         row.started, row.worker = run.started, self.worker
         attempt, error = delivery.message.attempt, None if message.is_private else message.error
         self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self.worker, "retry", error))
+
+    def _fan_out(self, delivery: Delivery, outcome: FannedOut) -> None:
+        message = delivery.message
+        self.removed.append(delivery.receipt)
+        self.fan_outs.append(outcome)
+        if rows.is_apart(message):
+            self.large.append(message.id)
+        if (run := outcome.run) is not None:
+            self.runs.append(
+                RunRow(message.id, message.attempt, run.started, run.ended, self.worker, "fan-out", None)
+            )
 
     def _keep_log(self, delivery: Delivery, run: Run | None) -> None:
         if run is not None and run.log:

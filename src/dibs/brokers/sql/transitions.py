@@ -4,9 +4,9 @@
         changing.purge("mail", "ready", 1000)
 
 The public methods of `Transaction` follow a job's life. The consequences are written once, in its private methods:
-`_insert` for a new job, `_line_up` for a job that waits, `_requeue` for a job that lost its holder, and `_end` for
-every way in which a job ends. Only two shortcuts of an engine bypass this module: the insert and the claim of plain
-jobs, which have no consequence but a wake-up.
+`_insert` for a new job, `_line_up` for a job that waits, `_requeue` for a job that lost its holder, `_end` for
+every way in which a job ends, and `advance` for the jobs that wait for it. Only two shortcuts of an engine bypass
+this module: the insert and the claim of plain jobs, which have no consequence but a wake-up.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from dibs.brokers.contract import CancelAnswer, PurgeState
 from dibs.brokers.sql import cancels, end_events, rows, runs, workers
@@ -26,13 +26,19 @@ from dibs.brokers.sql.job_table import JobTable, Place, Removed
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import history, pruning, tags
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.queries import PENDING
 from dibs.errors import DibsError, UsageError
 from dibs.ledger.job_info import Note
+from dibs.model.headers import FLOW
 from dibs.model.keys import KEYS
 from dibs.model.merging import Merges
-from dibs.model.message import Delivery, Message
+from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import visible_tags
-from dibs.outcome import DeadLetter
+from dibs.outcome import DeadLetter, FannedOut
+
+if TYPE_CHECKING:
+    from dibs.brokers.flows.update import Effects
+    from dibs.brokers.sql.flows import FlowChanges
 
 _ADD_QUEUE = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
 
@@ -108,6 +114,8 @@ class Transaction:
                 else:
                     send.merged = self._insert(send.messages, send.rows, may_merge=True)
                     merges.store(self._connection, send.merged)
+                    if send.members:
+                        self.advance(self._flows(send.prefix).enqueue(send.members))
 
     def enqueue_or_refuse(self, send: rows.NewJobs, location: str) -> DibsError | None:
         """Insert all jobs of a send, or none and return the error. The transaction can continue either way."""
@@ -125,7 +133,10 @@ class Transaction:
         """Return the error for a send that the database refused. Its inserts must be rolled back."""
         error: DibsError
         if self._jobs.is_duplicate(fault):
-            error = send.refuse_ids(self._jobs.find_taken(self._connection, send.ids), location)
+            taken = self._jobs.find_taken(self._connection, send.ids)
+            if send.members:
+                taken.update(self._flows().table.steps([member.id for member in send.members]))
+            error = send.refuse_ids(taken, location)
         else:
             error = UsageError(f"A message has a field of a wrong type or size: {fault}. Nothing was stored.")
         error.__cause__ = fault
@@ -189,6 +200,11 @@ class Transaction:
         connection = self._connection
         lost: list[Delivery] = []
         settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
+        if settlement.fan_outs or any(FLOW in delivery.message.headers for delivery, _ in outcomes):
+            self._jobs.lock_flows(connection, self._flows().named_by(outcomes))
+        if settlement.fan_outs and (refused := self._refuse_taken_ids(outcomes, settlement.fan_outs)):
+            outcomes = refused
+            settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
         if not self._jobs.settle(connection, settlement):
             outcomes, lost = self._split_lost(outcomes)
             settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
@@ -202,12 +218,14 @@ class Transaction:
             new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
             self.add_queues({row.queue for row in new})
             self._insert(settlement.follow_ups, new, may_merge=False)
+        if settlement.fan_outs:
+            self._fan_out(settlement.fan_outs)
         uncounted = self._jobs.tally(connection, settlement.sums)
         if settlement.runs:
             runs.add(connection, settlement.runs)
         if settlement.logs:
             runs.store_logs(connection, settlement.logs)
-        self._end(settlement.ended, deleted=settlement.forgotten)
+        self._end(settlement.ended, deleted=settlement.forgotten, outcomes=outcomes)
         if settlement.may_have_cancels:
             self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
         freed = len([each for each, _ in outcomes if KEYS in each.message.headers])
@@ -216,23 +234,47 @@ class Transaction:
         self.changes.has_private_end |= settlement.has_private
         return Recorded(lost, uncounted, blocked)
 
+    def advance(self, effects: Effects) -> None:
+        """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
+        flows = self._flows()
+        skipped = [step.job for step in effects.skipped]
+        while ids := flows.affected(effects):
+            new = flows.rewrite(self._jobs.take_pending(self._connection, ids), effects)
+            self._jobs.insert(self._connection, [row for _, row in new])
+            self._jobs.store_bodies(self._connection, [message for message, _ in new])
+            released = [message for message, row in new if row.due != PENDING and row.reason is None]
+            self._line_up([message.queue for message in released], parking.gated_ids(released))
+            deaths = [_death(message, row) for message, row in new if row.reason is not None]
+            self._announce(deaths)
+            if not (unusable := [event for event in deaths if event.reason != "dependency"]):
+                break
+            effects = flows.end(unusable)
+            skipped += [step.job for step in effects.skipped]
+        if skipped:
+            self._request_cancels(skipped)
+            self._cancel_requested()
+
     def leave(self, worker: int, most: int = ALL) -> Departure:
         """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
+        self._jobs.lock_flows(self._connection, None)
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker, most, has_died=False))
         return Departure(count, count < most and workers.remove(self._connection, worker))
 
     def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
         """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
+        self._jobs.lock_flows(self._connection, None)
         runs.add_lost(self._connection, worker, most, self._jobs.now())
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
         return Departure(count, count < most and workers.remove(self._connection, worker.id))
 
     def requeue_strays(self, receipts: Collection[Receipt]) -> int:
         """Requeue running jobs that no worker holds, and return their number."""
+        self._jobs.lock_flows(self._connection, None)
         return self._requeue(self._jobs.requeue(self._connection, receipts))
 
     def cancel(self, jobs: Mapping[str, str]) -> dict[str, CancelAnswer]:
         """Cancel waiting jobs, and ask the workers to cancel running ones. See `cancels.request` for `jobs`."""
+        self._jobs.lock_flows(self._connection, None)
         locked = self._jobs.lock_jobs(self._connection, ids := set(jobs.values()))
         # A worker may have merged a call since the caller resolved its id.
         if gone := ids.difference(locked):
@@ -247,6 +289,7 @@ class Transaction:
 
     def purge(self, queue: str, state: PurgeState, most: int) -> int:
         """Delete at most `most` waiting jobs, and return their number."""
+        self._jobs.lock_flows(self._connection, None)
         purged = self._jobs.purge(self._connection, queue, state, most)
         unindex(self._connection, [job.seq for job in purged])
         self._end(_events(purged, "purged"), deleted=[job.id for job in purged])
@@ -254,22 +297,33 @@ class Transaction:
 
     def replay(self, queue: str, places: Sequence[Place]) -> int:
         """Put dead letters at the end of their queue, at attempt 1. Return their number."""
+        self._jobs.lock_flows(self._connection, None)
         self._jobs.lock_jobs(self._connection, [job_id for _, job_id in places])
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
         pruning.forget_notes(self._connection, ids)
         self._line_up([queue] * len(ids), ids)
+        self.advance(self._flows().replay(ids))
         return len(ids)
 
     def drop(self, places: Sequence[Place]) -> int:
         """Delete dead letters, and return their number. They ended when they died."""
+        self._jobs.lock_flows(self._connection, None)
         ids = self._jobs.drop(self._connection, places)
         self._end([], deleted=ids)
+        self.advance(self._flows().drop(ids))
         return len(ids)
 
     def prune(self, most: int) -> int:
         """Delete at most `most` finished jobs whose `keep` has passed, and return their number."""
         return self._jobs.prune(self._connection, most)
+
+    def prune_flows(self, before: int, most: int) -> int:
+        """Delete at most `most` steps of the flows that had finished at `before`, and return their number."""
+        table = self._flows().table
+        found = table.finished(before, most)
+        self._jobs.lock_flows(self._connection, found)
+        return table.forget(set(found).intersection(table.finished(before, most)), most)  # a replay revives a flow
 
     def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
         """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
@@ -312,6 +366,22 @@ class Transaction:
         self._line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
         self.changes.inserted += stored
         return merged
+
+    def _refuse_taken_ids(self, outcomes: Settled, fan_outs: Sequence[FannedOut]) -> Settled | None:
+        """Return the outcomes with a failure for each fan-out that cannot be stored. None if all can."""
+        flows = self._flows()
+        ids = [child.id for each in fan_outs for child in each.children]
+        return flows.refuse_ids(outcomes, ids, self._jobs.find_taken(self._connection, ids))
+
+    def _fan_out(self, fan_outs: Sequence[FannedOut]) -> None:
+        """Store the children of jobs that have fanned out, and new rows in which those jobs wait."""
+        children = rows.NewJobs([child for each in fan_outs for child in each.children], self._prefix)
+        parents = rows.NewJobs([each.message for each in fan_outs], self._prefix)
+        self.add_queues(children.queues)
+        self._insert(children.messages, children.rows, may_merge=False)
+        self._jobs.insert(self._connection, parents.rows)
+        self._store_parts(parents.messages, tagged=parents.messages)
+        self.advance(self._flows().fan_out(fan_outs))
 
     def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
         """Store the large bodies of `messages`, and index the tags of `tagged`."""
@@ -357,22 +427,57 @@ class Transaction:
             self._cancel_requested()
         return requested
 
+    def _request_cancels(self, ids: Collection[str]) -> None:
+        """Store requests for members of a flow, whatever their namespace."""
+        locked = self._jobs.lock_jobs(self._connection, ids)
+        jobs = {job_id: job_id for job_id in ids}
+        _, receipts = cancels.request(self._connection, jobs, locked, prefix="", now=self._jobs.now())
+        self.changes.cancelling.update(receipt >> workers.CLAIM_BITS for receipt in receipts)
+
     def _cancel_requested(self) -> None:
         """Cancel the waiting jobs that have a request, and delete each request whose job is not running."""
         cancelled = self._jobs.cancel_requested(self._connection)
+        members = [job.id for job in cancelled if job.headers and FLOW in job.headers]
+        if members and (inputs := self._flows().table.unfinished_inputs(members)):
+            self._request_cancels(inputs)
+            cancelled += self._jobs.cancel_requested(self._connection)
         unindex(self._connection, [job.seq for job in cancelled])
         self._end(_events(cancelled, "cancelled"), deleted=[job.id for job in cancelled if job.keep <= 0])
         self.changes.has_private_end |= any(job.private for job in cancelled)
         cancels.delete_resolved(self._connection)
 
-    def _end(self, events: list[JobEnded], *, deleted: Collection[str]) -> None:
-        """Complete a statement that ended or deleted jobs. `deleted` has the ids of those whose rows are gone."""
+    def _end(self, events: list[JobEnded], *, deleted: Collection[str], outcomes: Settled = ()) -> None:
+        """Complete a statement that ended or deleted jobs.
+
+        Args:
+            events: the ends.
+            deleted: the ids of the jobs whose rows are gone.
+            outcomes: those of the jobs that are done.
+        """
+        self._announce(events)
+        if deleted:
+            self._jobs.forget(self._connection, deleted)
+        if members := [event for event in events if FLOW in event.headers]:
+            self.advance(self._flows().end(members, outcomes))
+
+    def _announce(self, events: list[JobEnded]) -> None:
+        """Tell the schedules about ends, and the waiting callers after the commit."""
         if events:
             self._jobs.lock(self._connection, end_events.lock_names(events))
             end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
-        if deleted:
-            self._jobs.forget(self._connection, deleted)
+
+    def _flows(self, prefix: str | None = None) -> FlowChanges:
+        """Return the tables of flows. New flows get the namespace `prefix`, by default the transaction's."""
+        from dibs.brokers.sql.flows import FlowChanges  # noqa: PLC0415 -- most programs have no flows
+
+        prefix = self._prefix if prefix is None else prefix
+        return FlowChanges(self._connection, prefix, now=now_ms(), skew=self._jobs.skew)
+
+
+def _death(message: Message, row: rows.JobRow) -> JobEnded:
+    error = None if message.is_private else row.death_error
+    return JobEnded(row.id, row.queue, "dead", message.headers, message.is_private, row.reason, error)
 
 
 def _events(jobs: Iterable[Removed], status: EndStatus) -> list[JobEnded]:

@@ -39,7 +39,8 @@ class SqliteJobTable(JobTable):
 
     def is_duplicate(self, fault: Exception) -> bool:
         """See `JobTable.is_duplicate`."""
-        return getattr(fault, "sqlite_errorcode", None) == sqlite3.SQLITE_CONSTRAINT_UNIQUE
+        code = getattr(fault, "sqlite_errorcode", None)
+        return code in (sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY)
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
         """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""

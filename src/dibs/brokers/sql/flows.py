@@ -1,0 +1,139 @@
+"""Translates between the jobs of the SQL broker and the tables of flows. It changes no job: the transitions do.
+
+The transitions import it when they meet the first member of a flow, so programs without flows never load it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+
+from msgspec.structs import replace
+
+from dibs.brokers.flows import records
+from dibs.brokers.flows.records import Record
+from dibs.brokers.flows.table import FlowTable
+from dibs.brokers.flows.update import Effects
+from dibs.brokers.sql import pending, rows
+from dibs.brokers.sql.changes import JobEnded
+from dibs.brokers.sql.settlement import Settled
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.queries import STALLED
+from dibs.model.flows import FLOW, InputEnd, InputUnusable, death_detail, membership_of, release
+from dibs.model.message import Message
+from dibs.outcome import Dead, Done, FannedOut, Outcome
+
+# Served by the primary key. It inserts nothing, or fails as the insertion of a job with a taken id does.
+_REFUSE_KNOWN = "INSERT INTO dibs_steps SELECT * FROM dibs_steps WHERE job IN (SELECT value FROM json_each(?))"
+
+
+class FlowChanges:
+    """The flows in one write transaction. `now` is by this machine's clock, and `skew` is that of `JobTable`."""
+
+    def __init__(self, connection: Connection, prefix: str, *, now: int, skew: int) -> None:
+        self._connection = connection
+        self._now = now
+        self._stored_now = now + skew
+        self.table = FlowTable(connection, prefix)
+
+    def enqueue(self, members: Sequence[Message]) -> Effects:
+        """Add new members. Raises one of `JobTable.faults` if a remembered flow has one of their ids."""
+        self._connection.execute(_REFUSE_KNOWN, (json.dumps([member.id for member in members]),))
+        return self.table.apply(records.enqueued(members, self._stored_now))
+
+    def fan_out(self, fan_outs: Iterable[FannedOut]) -> Effects:
+        """Add the children of these jobs, and make the jobs wait for them."""
+        return self.table.apply(
+            [records.fanned_out(each.message, each.children, self._stored_now) for each in fan_outs]
+        )
+
+    def end(self, events: Iterable[JobEnded], outcomes: Settled = ()) -> Effects:
+        """Record the ends of members. `outcomes` has the results."""
+        done = {delivery.message.id: outcome for delivery, outcome in outcomes if isinstance(outcome, Done)}
+        return self.table.apply([self._to_record(event, done.get(event.id)) for event in events])
+
+    def replay(self, ids: Iterable[str]) -> Effects:
+        """Record that the members among these dead letters run again."""
+        return self.table.apply([records.following(job_id, "ready", self._stored_now) for job_id in ids])
+
+    def drop(self, ids: Iterable[str]) -> Effects:
+        """Record that the members among these dead letters are deleted."""
+        return self.table.apply([records.following(job_id, "cancelled", self._stored_now) for job_id in ids])
+
+    def rewrite(self, taken: Sequence[rows.JobRow], effects: Effects) -> list[tuple[Message, rows.JobRow]]:
+        """Return the new rows of `affected` jobs. The messages have the queues' stored names."""
+        ends = self.table.ends_of([step.job for step in effects.ready if step.waits])
+        causes = {step.job: cause for step, cause in effects.stalled}
+        new = []
+        for old in taken:
+            message = pending.restore(rows.to_message(old, old.queue))
+            if old.id in ends:
+                new.append(self._release(message, ends[old.id]))
+                continue
+            row = rows.to_row(message := pending.hold(message), "")
+            if (cause := causes.get(old.id)) is not None:
+                row.due, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
+            new.append((message, row))
+        return new
+
+    @staticmethod
+    def affected(effects: Effects) -> list[str]:
+        """Return the pending and stalled jobs whose rows must be rewritten."""
+        return [
+            *(step.job for step in effects.ready if step.waits),
+            *(step.job for step, _ in effects.stalled),
+            *(step.job for step in effects.pending if effects.before[step.job] == "stalled"),
+        ]
+
+    @staticmethod
+    def named_by(outcomes: Settled) -> set[str]:
+        """Return the flows that these outcomes change."""
+        messages = [(outcome if isinstance(outcome, FannedOut) else each).message for each, outcome in outcomes]
+        # Most members of a batch have the same header.
+        distinct = {text: each.headers for each in messages if isinstance(text := each.headers.get(FLOW), str)}
+        return {member.flow for member in map(membership_of, distinct.values()) if member is not None}
+
+    def refuse_ids(self, outcomes: Settled, children: Sequence[str], taken: Collection[str]) -> Settled | None:
+        """Turn each fan-out into a failure if the id of one of its children is in use. None if no id is.
+
+        Args:
+            outcomes: one batch.
+            children: the ids that its fan-outs add.
+            taken: those of them that a job has.
+        """
+        repeated = [job_id for job_id, count in Counter(children).items() if count > 1]
+        used = {*taken, *repeated, *self.table.steps(children)}
+        return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
+
+    def _release(self, message: Message, ends: Iterable[InputEnd]) -> tuple[Message, rows.JobRow]:
+        try:
+            message = release(message, ends, self._now)
+        except InputUnusable as error:
+            row = rows.to_row(message, "")
+            row.state, row.reason, row.death_error, row.ended = rows.DEAD, "bad-arguments", str(error), self._now
+            return message, row
+        # The time for which it waits for a worker starts now.
+        message = replace(message, due=max(message.due or 0, self._now))
+        return message, rows.to_row(message, "")
+
+    def _to_record(self, event: JobEnded, done: Done | None) -> Record:
+        now = self._stored_now
+        if event.status == "dead":
+            return records.following(event.id, "dead", now, detail=death_detail(event.reason or "", event.error))
+        if done is None:
+            return records.following(event.id, "cancelled", now)
+        if event.is_private:
+            return records.following(event.id, "done", now)
+        detail = "" if done.result is not None else done.note or ""
+        return records.following(event.id, "done", now, result=done.result, detail=detail)
+
+
+def _refuse(outcome: Outcome, used: Collection[str]) -> Outcome:
+    if not isinstance(outcome, FannedOut) or not (ids := [each.id for each in outcome.children if each.id in used]):
+        return outcome
+    error = (
+        f"The task returned the output of a call whose id {ids[0]} is already in use. None of its calls was "
+        "enqueued. Give the call another id, or none."
+    )
+    return Dead("failed", error, run=outcome.run)

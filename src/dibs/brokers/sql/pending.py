@@ -1,0 +1,51 @@
+"""How a job that waits for other jobs is stored. No I/O.
+
+It is a delayed row that never becomes due. Its own time, expiry and keys are set aside in a header, so that neither
+the gate nor an older version of dibs acts on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.brokers.tables.queries import PENDING
+from dibs.model.flows import FLOW, inputs_of
+from dibs.model.keys import KEYS
+from dibs.model.message import Message
+
+_HELD = "dibs-held"
+
+
+class _Held(msgspec.Struct, omit_defaults=True):
+    due: int | None = None
+    expires: int | None = None
+    keys: Any = None
+
+
+def to_stored(messages: Iterable[Message]) -> list[Message]:
+    """Return new jobs in their order, with `hold` applied to the members that have inputs."""
+    return [hold(message) if FLOW in message.headers and inputs_of(message) else message for message in messages]
+
+
+def hold(message: Message) -> Message:
+    """Return a message in the form in which it waits for its inputs."""
+    headers = dict(message.headers)
+    if held := msgspec.to_builtins(_Held(message.due, message.expires, headers.pop(KEYS, None))):
+        headers[_HELD] = held
+    return replace(message, headers=headers, due=PENDING, expires=None)
+
+
+def restore(message: Message) -> Message:
+    """Undo `hold`. An invalid header counts as none."""
+    headers = dict(message.headers)
+    try:
+        held = msgspec.convert(headers.pop(_HELD, {}), _Held)
+    except msgspec.ValidationError:
+        held = _Held()
+    if held.keys is not None:
+        headers[KEYS] = held.keys
+    return replace(message, headers=headers, due=held.due, expires=held.expires)
