@@ -21,7 +21,7 @@ from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
 from dibs.brokers.tables.queries import PARKED, STALLED
 from dibs.errors import MessageTooLarge, UsageError
-from dibs.model.message import new_id
+from dibs.model.message import new_id, now_ms
 from dibs.model.selection import visible_tags
 
 ENQUEUE = "SELECT dibs_enqueue_1(?)"
@@ -50,6 +50,8 @@ class _Batch(msgspec.Struct, omit_defaults=True):
     bodies: list[tuple[str, bytes]] = []
     tags: list[tuple[str, str, bytes]] = []
     wake: list[str] = []
+    #: See `new_flows.rows_of`.
+    flows: dict[str, list[Any]] = {}
 
 
 class _Answer(msgspec.Struct):
@@ -96,6 +98,10 @@ def encode(
             if each.headers
             for name, text in visible_tags(each).items()
         ]
+        if jobs.members:
+            from dibs.brokers.postgres import new_flows  # noqa: PLC0415 -- most programs have no flows
+
+            batch.flows = new_flows.rows_of(jobs.members, jobs.prefix, now_ms() + skew)
     batch.installation, batch.queues = installation, sorted(queues)
     batch.wake = list(jobs.queues) if notify else []
     if len(text := _to_text(batch)) > _MOST_BYTES:

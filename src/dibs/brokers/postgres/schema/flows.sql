@@ -42,3 +42,79 @@ CREATE TABLE dibs_inputs (
     PRIMARY KEY (job, place)
 ) WITH (vacuum_truncate = off, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX dibs_inputs_of ON dibs_inputs (input);
+
+-- Stores the steps of new flows, and returns the places of their rows. If some ids have a step, it returns those and
+-- stores none. A step is an array of the columns in the order of brokers/flows/rules.py. None of its inputs has ended.
+CREATE FUNCTION dibs_add_steps_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    ids text[];
+BEGIN
+    WITH made AS (
+        INSERT INTO dibs_steps (
+            job, flow, version, state, task, queue, changed, waits, inputs, awaited, dead, cancelled, needed_dead,
+            needed_cancelled, detail)
+        SELECT step->>0, step->>1, (step->2)::bigint, step->>3, step->>4, step->>5, (step->6)::bigint,
+               (step->7)::integer, (step->8)::integer, (step->9)::integer, 0, 0, 0, 0, ''
+        FROM jsonb_array_elements(steps) AS step ON CONFLICT (job) DO NOTHING RETURNING job, ctid)
+    SELECT array_agg(job), array_agg(ctid) INTO ids, places FROM made;
+    IF coalesce(cardinality(ids), 0) < jsonb_array_length(steps) THEN
+        DELETE FROM dibs_steps WHERE ctid = ANY (places);
+        taken := ARRAY(SELECT step->>0 FROM jsonb_array_elements(steps) AS step EXCEPT SELECT unnest(ids));
+    END IF;
+END $$;
+
+-- The same at a stricter level than READ COMMITTED, where a step that is newer than the snapshot causes an error.
+CREATE FUNCTION dibs_add_steps_in_snapshot_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql AS $$
+DECLARE
+    step jsonb;
+BEGIN
+    SELECT * INTO places, taken FROM dibs_add_steps_1(steps);
+EXCEPTION WHEN serialization_failure THEN
+    FOR step IN SELECT jsonb_array_elements(steps) LOOP
+        BEGIN
+            INSERT INTO dibs_steps (
+                job, flow, version, state, task, queue, changed, waits, inputs, awaited, dead, cancelled, needed_dead,
+                needed_cancelled, detail)
+            VALUES (step->>0, '', 0, '', '', '', 0, 0, 0, 0, 0, 0, 0, 0, '');
+            RAISE raise_exception;  -- rolls the insert back
+        EXCEPTION
+            WHEN unique_violation THEN taken := taken || (step->>0);
+            WHEN raise_exception THEN NULL;
+        END;
+    END LOOP;
+    IF taken IS NULL THEN
+        RAISE;
+    END IF;
+END $$;
+
+-- Does as dibs_insert_1 for jobs among which are new flows. No other transaction can know these, so it locks none.
+CREATE FUNCTION dibs_insert_flows_1(batch jsonb) RETURNS text[] LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    new jsonb := batch->'flows';
+    places tid[];
+    taken text[];
+BEGIN
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        SELECT * INTO places, taken FROM dibs_add_steps_1(new->'steps');
+        taken := coalesce(taken, dibs_insert_1(batch));
+    ELSE
+        SELECT * INTO places, taken FROM dibs_add_steps_in_snapshot_1(new->'steps');
+        taken := coalesce(taken, dibs_insert_in_snapshot_1(batch));
+    END IF;
+    IF taken IS NOT NULL THEN
+        DELETE FROM dibs_steps WHERE ctid = ANY (places);
+        RETURN taken;
+    END IF;
+    INSERT INTO dibs_inputs (job, place, input, must_succeed, needs_result)
+    SELECT edge->>0, (edge->1)::integer, edge->>2, (edge->3)::smallint, (edge->4)::smallint
+    FROM jsonb_array_elements(new->'inputs') AS edge;
+    -- The row exists only if an earlier flow had this id, and a part of it is not pruned yet.
+    INSERT INTO dibs_flows AS known (flow, namespace, steps, unfinished, pending, stalled, changed)
+    SELECT one->>0, one->>1, (one->2)::bigint, (one->3)::bigint, (one->4)::bigint, 0, (one->6)::bigint
+    FROM jsonb_array_elements(new->'flows') AS one
+    ON CONFLICT (flow) DO UPDATE SET steps = known.steps + excluded.steps, changed = excluded.changed,
+        unfinished = known.unfinished + excluded.unfinished, pending = known.pending + excluded.pending;
+    RETURN NULL;
+END $$;

@@ -91,7 +91,9 @@ BEGIN
     IF batch->>'installation' <> dibs_installation_1() THEN
         RETURN '{"is_elsewhere": true}';
     END IF;
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
+    IF batch ? 'flows' THEN
+        taken := dibs_insert_flows_1(batch);
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
         taken := dibs_insert_in_snapshot_1(batch);
     ELSIF jsonb_array_length(batch->'jobs') = 1 AND jsonb_array_length(head) = 8 THEN
         -- One plain job is the most common call. Simple statements take a quarter off the server's time for it.
