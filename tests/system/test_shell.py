@@ -45,7 +45,7 @@ def test_a_program_that_the_shell_of_this_system_starts_recognises_it():
     ("shell", "words", "line"),
     [
         (CommandPrompt, ["dibs", "--url", r"sqlite:///C:\shop\dibs.db"], r"dibs --url sqlite:///C:\shop\dibs.db"),
-        (CommandPrompt, ["dibs", "a b", "5%", 'say "a"'], 'dibs "a b" "5"^%"" "say ""a"""'),
+        (CommandPrompt, ["dibs", "a b", "5%", 'say "a"'], 'dibs "a b" "5"%"" "say ""a"""'),
         (PowerShell, [r"C:\My Python\python.exe", "-m", "pip"], r"& 'C:\My Python\python.exe' -m pip"),
         (PowerShell, ["dibs", "$a", "@b", "c,d", "it's ‘e’", '"f"'], "dibs '$a' '@b' 'c,d' 'it''s ‘‘e’’' '\"f\"'"),
         (PowerShell, ["dibs", "a\x1bb"], r"dibs ('a' + [regex]::Unescape('\u001b') + 'b')"),

@@ -12,6 +12,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import PureWindowsPath
 
 
 class PosixShell:
@@ -46,8 +47,8 @@ class CommandPrompt(PosixShell):
         if re.fullmatch(r"[\w@+=:./\\-]+", word):
             return word
         shown = "".join(sign if sign.isprintable() else ascii(sign)[1:-1] for sign in word)
-        # Variables are expanded even inside quotes, and a caret only works outside them.
-        return "^%".join(map(_quote_for_program, shown.split("%")))
+        # Variables are expanded even inside quotes, but none has a quote in its name.
+        return "%".join(map(_quote_for_program, shown.split("%")))
 
 
 class PowerShell(PosixShell):
@@ -78,12 +79,7 @@ class WindowsPowerShell(PowerShell):
         return super().quote(_quote_for_program(word) if is_damaged else word)
 
 
-_BY_PROGRAM = {
-    "cmd.exe": CommandPrompt,
-    "powershell.exe": WindowsPowerShell,
-    "pwsh.exe": PowerShell,
-    "bash.exe": PosixShell,
-}
+_BY_PROGRAM = {"cmd": CommandPrompt, "powershell": WindowsPowerShell, "pwsh": PowerShell, "bash": PosixShell}
 
 
 @functools.cache
@@ -92,9 +88,10 @@ def user_shell() -> PosixShell:
     if sys.platform == "win32":
         import psutil  # noqa: PLC0415
 
-        with suppress(psutil.Error):
+        with suppress(psutil.Error, OSError):
             for ancestor in psutil.Process().parents():
-                if shell := _BY_PROGRAM.get(ancestor.name().lower()):
+                program = "".join(ancestor.cmdline()[:1])  # `name` fails under Wine
+                if shell := _BY_PROGRAM.get(PureWindowsPath(program).stem.lower()):
                     return shell()
         return CommandPrompt()
     else:  # noqa: RET505 -- type checkers skip only a branch
