@@ -7,9 +7,9 @@ import msvcrt
 import sys
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPDWORD
 
-from dibs.system.windows import declare
-
 assert sys.platform == "win32"
+
+from dibs.system.windows import declare  # noqa: E402
 
 #: ENABLE_PROCESSED_OUTPUT and ENABLE_VIRTUAL_TERMINAL_PROCESSING.
 _ESCAPES = 0x1 | 0x4
