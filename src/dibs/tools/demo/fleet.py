@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from pathlib import Path
 from types import TracebackType
 
-from dibs.system.signals import KILL
 from dibs.tools.harness.event_log import environment
 from dibs.tools.harness.process import Process
 
@@ -23,6 +21,7 @@ class Fleet:
         self._url = url
         self._log = log
         self._workers: list[Process] = []
+        self._killed: set[Process] = set()
 
     def __enter__(self) -> Fleet:
         return self
@@ -41,7 +40,7 @@ class Fleet:
     @property
     def is_alive(self) -> bool:
         """Whether all workers that were not killed are still running."""
-        return all(worker.code in (None, -KILL) for worker in self._workers)
+        return all(worker.code is None for worker in self._spared())
 
     def start(self) -> None:
         """Start one more worker: one executor with one slot."""
@@ -52,14 +51,18 @@ class Fleet:
 
     def kill(self, number: int) -> None:
         """Kill only a worker's supervisor (SIGKILL). The worker itself must ensure that its executor dies too."""
-        self._workers[number - 1].signal(KILL)
+        self._killed.add(worker := self._workers[number - 1])
+        worker.kill()
 
     def stop(self) -> bool:
         """Stop all workers (SIGTERM) and wait for them. Return True if they shut down cleanly."""
         for worker in self._workers:
-            worker.signal(signal.SIGTERM)
+            worker.stop()
         deadline = time.monotonic() + _TIMEOUT
-        return all(worker.wait(deadline - time.monotonic()) in (0, -KILL) for worker in self._workers)
+        return all(worker.wait(deadline - time.monotonic()) == 0 for worker in self._spared())
+
+    def _spared(self) -> list[Process]:
+        return [worker for worker in self._workers if worker not in self._killed]
 
     def said(self) -> str:
         """Return the workers' output, for error reports."""

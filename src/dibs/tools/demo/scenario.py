@@ -62,7 +62,7 @@ def run_demo(url: str | None) -> int:
         BrokerError: the broker cannot be used.
     """
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # errors that persist are raised
-    with _signals_as_exit(), tempfile.TemporaryDirectory(prefix="dibs-demo-") as name:
+    with _signals_as_exit(), tempfile.TemporaryDirectory(prefix="dibs-demo-", ignore_cleanup_errors=True) as name:
         directory = Path(name)
         screen = Screen(sys.stdout)
         place = url or of_file(str(directory / "dibs.db"))

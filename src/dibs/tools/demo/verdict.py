@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
+from dibs.system.fifos import REPORTS_DEATHS
 from dibs.tools.demo.history import DemoHistory
 from dibs.tools.harness.table import Line
 
 #: Seconds within which a dead worker's job must restart if a slot is free (P3). On RabbitMQ the guarantee has no
 #: number ("as soon as it sees the connection close"), so the demo sets this limit for a nearby server.
-FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT = 0.5, 2.0
+#: Where the system does not report a death, workers have to poll for it.
+FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT = (0.5 if REPORTS_DEATHS else 1.0), 2.0
 #: Seconds that a slot may be idle while a job is ready. The guarantee (P5) is that no worker hoards jobs. A hoarded
 #: job here would wait up to 2 s for another job to end. A busy machine alone can add on the order of 100 ms.
 NEGLECT_LIMIT = 0.5

@@ -91,7 +91,8 @@ class Evidence:
         with os.scandir(self._directory) as entries:
             for entry in entries:
                 begin = self._read.get(entry.path, 0)
-                if entry.stat().st_size > begin:
+                # On Windows, `entry.stat` has a stale size for a file that is open.
+                if Path(entry.path).stat().st_size > begin:
                     found += self._read_on(entry.path, begin)
         return sorted(found, key=lambda event: event.at)
 

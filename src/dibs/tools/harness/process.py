@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from dibs.system.children import start_detached
+from dibs.system.children import ask_to_stop, start_detached
 
 
 class Process:
@@ -43,6 +43,10 @@ class Process:
     def signal(self, number: signal.Signals) -> None:
         """Send a signal if the process is still running."""
         self._process.send_signal(number)
+
+    def stop(self) -> None:
+        """Ask a worker to stop gracefully, if it is still running."""
+        ask_to_stop(self._process)
 
     def kill(self) -> None:
         """Kill it (SIGKILL) and wait until it is gone."""
