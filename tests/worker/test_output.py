@@ -1,5 +1,6 @@
 """What a worker shows in a pipe and at a terminal."""
 
+import io
 import json
 import os
 import pty
@@ -11,6 +12,7 @@ import termios
 
 import pytest
 
+from dibs.worker.executor.streams import escape_unprintable
 from tests.support.waiting import until
 
 SOURCE = """
@@ -63,6 +65,16 @@ def test_every_line_of_a_json_log_is_json_without_terminal_codes(project, setup)
     assert entries["job done"]["job"] == "job-2"
     assert "raise ValueError(text)" in entries["job set aside"]["exception"]
     assert entries["job set aside"]["command"] == "dibs job job-1 --app jobs:app"
+
+
+def test_a_character_that_the_output_lacks_does_not_fail_a_print(monkeypatch):
+    output = io.TextIOWrapper(io.BytesIO(), "cp1252", write_through=True)
+    monkeypatch.setattr(sys, "stdout", output)
+
+    escape_unprintable()
+    print("é 日", end="")
+
+    assert output.buffer.getvalue() == b"\xe9 \\u65e5"
 
 
 def test_enqueueing_at_import_is_reported_once_with_file_and_line(project):

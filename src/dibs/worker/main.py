@@ -21,7 +21,7 @@ from dibs.worker.executor.importing import import_app
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.isolation import Isolation
 from dibs.worker.executor.leftovers import Leftovers
-from dibs.worker.executor.streams import flush_each_line
+from dibs.worker.executor.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
 
@@ -31,6 +31,7 @@ def main(descriptor: int, permits: int) -> None:
     die_with_parent()  # so that no job runs on here after another worker has taken it over
     accept(WAKING)
     flush_each_line()
+    escape_unprintable()
     # Service managers send SIGTERM to all processes of a worker, but the supervisor controls the shutdown. Unlike
     # SIG_IGN, a handler is not inherited by programs that a task starts. Forked children reset it below.
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005

@@ -20,6 +20,13 @@ def flush_each_line() -> None:
         sys.stdout.reconfigure(line_buffering=True)
 
 
+def escape_unprintable() -> None:
+    """Keep `print` from failing a job if the output's encoding lacks a character, as in a pipe on Windows."""
+    out = sys.stdout
+    if isinstance(out, io.TextIOWrapper) and not out.encoding.lower().startswith("utf"):
+        out.reconfigure(errors="backslashreplace")
+
+
 class SavedStreams:
     """A snapshot of the standard streams."""
 
