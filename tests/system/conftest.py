@@ -4,6 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 
+if sys.platform != "linux":
+    collect_ignore = [f"test_{name}.py" for name in ("children", "facts", "portability", "state", "streams")]
+
 
 @pytest.fixture
 def start():

@@ -26,8 +26,8 @@ from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
 from dibs.process.readable import is_readable
 from dibs.system.children import start_detached
-from dibs.system.signals import LONGEST_LOCK_WAIT, join
 from dibs.system.sockets import connected_pair
+from dibs.system.waits import slices
 
 log = logging.getLogger("dibs.worker")
 
@@ -64,8 +64,8 @@ class Monitor:
 
     def wait_until_ready(self) -> None:
         """Wait until the worker consumes, or raise the mistake that kept it from starting. An outage is logged."""
-        while not self._is_replacement and not self._imported.is_set():
-            self._imported.wait(LONGEST_LOCK_WAIT)
+        if not self._is_replacement:
+            any(map(self._imported.wait, slices(None)))
         with suppress(TimeoutError):
             self._started.exception(_HOST_TIMEOUT)
         if (self._is_connecting or self._is_replacement) and self._end_start():
@@ -85,8 +85,11 @@ class Monitor:
                 if request == DETACH:
                     is_readable(self._socket, _HOST_TIMEOUT)
                     return
-        join(self._thread, min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX))
-        if self._thread.is_alive() and self._process is not None:
+        for seconds in slices(min(self._launch.options["grace"] + _EXIT_TIMEOUT, threading.TIMEOUT_MAX)):
+            self._thread.join(seconds)
+            if not self._thread.is_alive():
+                return
+        if self._process is not None:
             log.warning("embedded worker killed: it did not stop in time pid=%d", self._process.pid)
             self._process.kill()
             self._thread.join(_EXIT_TIMEOUT)

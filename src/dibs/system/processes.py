@@ -120,7 +120,6 @@ if sys.platform == "linux":
             return False
 
 else:
-    _IS_WINDOWS = sys.platform == "win32"
 
     def ticks_since_boot() -> int:
         """Return at most the `GroupProcess.started` of a process that starts now, even on a coarse clock."""
@@ -133,16 +132,19 @@ else:
         """
         psutil, found = _psutil(), {}
         for pid in _list_group(leader):
-            with suppress(psutil.Error):  # it has ended meanwhile
+            with suppress(psutil.Error, OSError):  # it has ended meanwhile
                 process = psutil.Process(pid)
-                if process.status() != psutil.STATUS_ZOMBIE and not _is_helper(process):
-                    found[pid] = GroupProcess(process.name(), process.ppid(), int(process.create_time() * 1000))
+                command = process.cmdline() or ["unknown"]
+                program = Path(command[0]).name
+                is_helper = program == "conhost.exe" or command[-1] == GUARDIAN  # no job has started these
+                if not is_helper and process.status() != psutil.STATUS_ZOMBIE:
+                    found[pid] = GroupProcess(program, process.ppid(), int(process.create_time() * 1000))
         return found
 
     def _list_group(leader: int) -> list[int]:
         psutil, members = _psutil(), []
         if sys.platform == "win32":
-            with suppress(psutil.Error):
+            with suppress(psutil.Error, OSError):
                 members = [child.pid for child in psutil.Process(leader).children(recursive=True)]
         else:
             for pid in psutil.pids():
@@ -150,10 +152,6 @@ else:
                     if pid not in (0, leader) and os.getpgid(pid) == leader:  # 0 would mean this process
                         members.append(pid)
         return members
-
-    def _is_helper(process: Any) -> bool:
-        """Tell whether no job has started this process: it is the console's host, or the guardian."""
-        return bool(process.name() == "conhost.exe" if _IS_WINDOWS else process.cmdline()[-1:] == [GUARDIAN])
 
     def is_listed(pid: int) -> bool:
         """Tell whether a pid is in use, even by a zombie."""
@@ -171,7 +169,7 @@ else:
         psutil = _psutil()
         try:
             return str(psutil.Process(pid).status())
-        except psutil.Error:
+        except (psutil.Error, OSError):
             return None
 
     def reports_memory() -> bool:
@@ -183,7 +181,7 @@ else:
         psutil = _psutil()
         try:
             return int(psutil.Process(pid).memory_info().rss)
-        except psutil.Error:
+        except (psutil.Error, OSError):
             return 0
 
     class MemoryGauge:
@@ -199,7 +197,7 @@ else:
     def open_paths() -> list[str]:
         """Return the path of each file that this process has open. Empty if they are unknown."""
         # On Windows, psutil's search for them can hang on a pipe.
-        return [] if _IS_WINDOWS else [file.path for file in _psutil().Process().open_files()]
+        return [] if sys.platform == "win32" else [file.path for file in _psutil().Process().open_files()]
 
     def maps_removed_file(path: str) -> bool:
         """Tell whether this process is known to map a file that was removed from this path."""

@@ -461,6 +461,7 @@ def test_clearing_returns_all_that_is_held() -> None:
         (ExecutorExit(-64, 0), "signal 64 (SIGRTMAX)"),
         (ExecutorExit(3, 0), "exit status 3"),
         (ExecutorExit(0, 0), "exit status 0"),
+        (ExecutorExit(0xC0000005, 0), "exit status 0xC0000005"),
     ],
 )
 def test_a_death_says_its_cause(death: ExecutorExit, said: str) -> None:

@@ -20,8 +20,6 @@ CHILD_EXIT = signal.SIGCHLD
 GROW, SHRINK = signal.SIGTTIN, signal.SIGTTOU
 #: Ends a process at once, and cannot be handled.
 KILL = signal.SIGKILL
-#: A signal interrupts every wait.
-LONGEST_LOCK_WAIT = None
 
 
 def accept(number: int) -> None:

@@ -28,7 +28,6 @@ WAKING = HANG_UP = signal.SIGBREAK
 CHILD_EXIT = signal.SIGABRT
 GROW = SHRINK = None
 KILL = signal.SIGTERM
-LONGEST_LOCK_WAIT = 0.1
 
 _EVENT_MODIFY_STATE = 2
 _create_event = declare("CreateEventW", HANDLE, LPVOID, BOOL, BOOL, LPCWSTR)
@@ -40,15 +39,17 @@ _sleep_event = ctypes.PYFUNCTYPE(HANDLE)(("_PyOS_SigintEvent", ctypes.pythonapi)
 
 @functools.cache
 def accept(number: int) -> None:
-    """Let `send` reach this process with this signal. Without a handler, the signal is ignored from now on."""
+    """Let `send` reach this process with this signal."""
     if not (event := _create_event(None, False, False, _event_name(os.getpid(), number))):
         raise last_error()
-    if signal.getsignal(number) is signal.SIG_DFL:
-        signal.signal(number, signal.SIG_IGN)
+    if number == WAKING and signal.getsignal(number) is signal.SIG_DFL:
+        signal.signal(number, signal.SIG_IGN)  # or Ctrl-Break would end the process
 
     def relay() -> None:
         while True:
             _winapi.WaitForSingleObject(event, _winapi.INFINITE)
+            if number != WAKING and signal.getsignal(number) is signal.SIG_DFL:
+                signal_self(number)  # ends the process
             deliver(number)
 
     start_new_thread(relay, ())

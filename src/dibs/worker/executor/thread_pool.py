@@ -8,7 +8,7 @@ from typing import Any
 
 from dibs.execution.lifespan import finish
 from dibs.system.forks import at_fork
-from dibs.system.signals import join
+from dibs.system.waits import slices
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import suspend_others
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter
@@ -99,4 +99,5 @@ def _serve_on_threads(executor: Executor) -> None:
     for slot in slots:
         slot.start()
     for slot in slots:
-        join(slot)
+        while slot.is_alive():  # the handler that reads cancel requests runs on this thread
+            slot.join(next(slices(None)))
