@@ -16,8 +16,8 @@ INPUT_COLUMNS = ("job", "place", "input", "must_succeed", "needs_result")
 FLOW_COLUMNS = ("flow", "namespace", "steps", "unfinished", "pending", "stalled", "changed")
 #: The condition of dibs_steps_waiting, which SQLite must find in a statement word for word.
 _WAITING = "state IN ('pending', 'ready', 'stalled')"
-#: The condition of dibs_flows_over.
-_OVER = "unfinished = 0 AND stalled = 0"
+#: The conditions of dibs_flows_open and dibs_flows_over.
+_OPEN, _OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
 
 #: A condition for other statements: the job with the id `{}` belongs to a flow that can still advance.
 IS_IN_UNFINISHED_FLOW = """coalesce((
@@ -76,16 +76,17 @@ COUNT_WAITING = f"SELECT state, queue, count(*) FROM dibs_steps WHERE {_WAITING}
 # Served by dibs_flows_over and dibs_steps_of.
 FINISHED = f"SELECT flow FROM dibs_flows WHERE {_OVER} AND changed <= ? ORDER BY changed LIMIT ?"
 MEMBERS = f"SELECT job, flow FROM dibs_steps WHERE flow {IDS} ORDER BY flow LIMIT ?"
-# They read all flows.
-SUMMARY = """
+# Served by dibs_flows_open.
+SUMMARY = f"""
 SELECT count(CASE WHEN unfinished > 0 THEN 1 END), coalesce(sum(unfinished), 0), coalesce(sum(pending), 0),
        count(CASE WHEN stalled > 0 THEN 1 END), coalesce(sum(stalled), 0)
-FROM dibs_flows WHERE namespace = ?
+FROM dibs_flows WHERE {_OPEN} AND namespace = ?
 """
-SOME_CAUSES = """
+SOME_CAUSES = f"""
 SELECT (SELECT cause FROM dibs_steps AS step WHERE step.flow = known.flow AND cause IS NOT NULL LIMIT 1)
-FROM dibs_flows AS known WHERE namespace = ? AND stalled > 0 ORDER BY flow LIMIT ?
+FROM dibs_flows AS known WHERE {_OPEN} AND namespace = ? AND stalled > 0 ORDER BY flow LIMIT ?
 """
+# It reads all flows.
 COUNT_STEPS = "SELECT coalesce(sum(steps), 0) FROM dibs_flows"
 
 # These run once for each row.

@@ -27,6 +27,7 @@ FLOW_ADDITIONS = {
             changed    INTEGER NOT NULL
         ) STRICT, WITHOUT ROWID""",
     "dibs_flows_over": "CREATE INDEX dibs_flows_over ON dibs_flows (changed) WHERE unfinished = 0 AND stalled = 0",
+    "dibs_flows_open": "CREATE INDEX dibs_flows_open ON dibs_flows (flow) WHERE unfinished > 0 OR stalled > 0",
     "dibs_steps": """
         CREATE TABLE dibs_steps (               -- the members of flows
             job              TEXT PRIMARY KEY,

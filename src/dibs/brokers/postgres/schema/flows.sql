@@ -10,6 +10,7 @@ CREATE TABLE dibs_flows (
     namespace  text COLLATE "C" NOT NULL
 ) WITH (vacuum_truncate = off, autovacuum_vacuum_scale_factor = 0.05);
 CREATE INDEX dibs_flows_over ON dibs_flows (changed) WHERE unfinished = 0 AND stalled = 0;
+CREATE INDEX dibs_flows_open ON dibs_flows (flow) WHERE unfinished > 0 OR stalled > 0;
 
 -- The members of flows. No index has a column that changes, and pages have room, so an update writes no index entry.
 CREATE TABLE dibs_steps (
