@@ -113,3 +113,15 @@ def test_a_silent_broker_does_not_hold_up_the_timeout(app, job, wait, monkeypatc
     with pytest.raises(ResultPending, match=r"waiting\.$"):
         wait(job, 0.03)
     is_released.set()
+
+
+@on_sqlite
+def test_result_pending_names_the_queue_of_an_input_without_a_consumer(app):
+    echo = app.task(name="echo")(lambda value: value)
+    app.queue("mail")
+    job = echo.enqueue(echo.prepare(echo.using(queue="mail").prepare(1).output).output)
+
+    with contextlib.closing(app.broker.consume(["default"], limit=1)), pytest.raises(ResultPending) as caught:
+        job.result(0)
+
+    assert f"another job of its flow. Queue 'mail' in {app.broker.location} has no consumer" in str(caught.value)

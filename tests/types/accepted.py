@@ -16,6 +16,7 @@ from dibs import (
     Dibs,
     Done,
     Ended,
+    FannedOut,
     Header,
     Job,
     JobInfo,
@@ -61,14 +62,14 @@ def options_take_one_type_or_several(when: dt.datetime, *rest: int, **others: st
 
 assert_type(options_take_one_type_or_several.enqueue(dt.datetime.now(dt.UTC), 1, 2, a="b"), Job[list[int]])
 assert_type(resize.using(at=dt.datetime.now(dt.UTC), expires=dt.timedelta(hours=1)).prepare("a"), Prepared[str])
-assert_type(app.drain(), list[Done | RetryIn | Dead | Cancelled | Released])
+assert_type(app.drain(), list[Done | RetryIn | Dead | Cancelled | Released | FannedOut])
 job: Job[str] = resize.using(keep=dt.timedelta(days=7)).enqueue("a")
 assert_type(job.result(), str)
 assert_type(job.result(timeout=5), str)
 assert_type(welcome.enqueue(7).result(), bytes)
 jobs_of_different_tasks: list[Job[object]] = app.enqueue_many([resize.prepare("a"), welcome.prepare(7)])
 assert_type([each.result(1.5) for each in app.enqueue_many([resize.prepare("a")])], list[str])
-assert_type(job.status(), Literal["delayed", "ready", "running", "done", "dead", "cancelled"])
+assert_type(job.status(), Literal["pending", "delayed", "ready", "running", "done", "dead", "cancelled"])
 assert_type(job.cancel(), Literal["cancelled", "requested", "over"])
 assert_type(job.info(), JobInfo)
 assert_type(app.job("id"), Job[Any])
@@ -88,7 +89,7 @@ async def handler() -> None:
     assert_type(await resize.aenqueue("a.png"), Job[str])
     assert_type(await welcome(1), bytes)
     assert_type(await job.aresult(timeout=1), str)
-    assert_type(await job.astatus(), Literal["delayed", "ready", "running", "done", "dead", "cancelled"])
+    assert_type(await job.astatus(), Literal["pending", "delayed", "ready", "running", "done", "dead", "cancelled"])
     assert_type(await job.ainfo(), JobInfo)
     assert_type(await job.acancel(), Literal["cancelled", "requested", "over"])
 

@@ -1,4 +1,4 @@
-"""Tells a caller that waits for a result when no worker consumes the job's queue.
+"""Tells a caller that waits for a result when no worker consumes the job's queue, or that of an input.
 
 The broker is asked in a thread, so a silent broker cannot hold up a timeout. Callers share one answer per queue.
 """
@@ -23,6 +23,8 @@ TIMEOUT = 1.0
 _REUSE = 1.0
 #: Seconds before the same warning is logged again.
 _QUIET = 60.0
+#: The most levels of a flow that are searched for the job that holds it up.
+_MOST_LEVELS = 20
 
 
 class _Question:
@@ -85,7 +87,15 @@ def explain(broker: Broker, job_id: str, queue: str) -> str:
     inquiry = _INQUIRIES.setdefault(broker, _Inquiry())
     deadline = time.monotonic() + TIMEOUT
     queue = queue or inquiry.ask(("job", job_id), lambda: _find_queue(broker, job_id), deadline)
-    return queue and inquiry.ask(("queue", queue), lambda: _examine(broker, queue), deadline)
+    if not queue:
+        return ""
+    if answer := inquiry.ask(("queue", queue), lambda: _examine(broker, queue), deadline):
+        return answer
+    if not inquiry.ask(("flows", ""), lambda: "some" if broker.flows.summary().pending_jobs else "", deadline):
+        return ""
+    other = inquiry.ask(("input", job_id), lambda: _find_input_queue(broker, job_id), deadline)
+    answer = other and inquiry.ask(("queue", other), lambda: _examine(broker, other), deadline)
+    return answer and f"The job waits for another job of its flow. {answer}"
 
 
 def report(broker: Broker, job_id: str, queue: str) -> bool:
@@ -98,6 +108,20 @@ def report(broker: Broker, job_id: str, queue: str) -> bool:
 def _find_queue(broker: Broker, job_id: str) -> str:
     found = broker.ledger.job(job_id)
     return "" if found is None else found.queue
+
+
+def _find_input_queue(broker: Broker, job_id: str) -> str:
+    """Return the queue of a job that holds up a pending job, directly or not."""
+    for _ in range(_MOST_LEVELS):
+        if (links := broker.flows.links(job_id)) is None:
+            break
+        inputs = {each.status: each.id for each in links.waits_for.first}
+        if "ready" in inputs:
+            return _find_queue(broker, inputs["ready"])
+        if "pending" not in inputs:
+            break
+        job_id = inputs["pending"]
+    return ""
 
 
 def _examine(broker: Broker, queue: str) -> str:

@@ -264,7 +264,7 @@ def check_size(messages: Sequence[Message], most_bytes: int = MOST_BYTES) -> Non
     if sum(map(len, chunks)) <= most_bytes:
         return
     compressor, size = zlib.compressobj(1), 0
-    for chunk in map(memoryview, chunks):
+    for chunk in chunks:
         for start in range(0, len(chunk), 1 << 20):
             if size <= most_bytes:
                 size += len(compressor.compress(chunk[start : start + (1 << 20)]))

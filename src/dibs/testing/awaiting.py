@@ -13,6 +13,7 @@ from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import CLAIMED, QueueHead
 from dibs.brokers.tables.connection import Connection
+from dibs.model.headers import FLOW
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Released
@@ -25,7 +26,7 @@ _READY = f"SELECT {CLAIMED} FROM dibs_jobs WHERE id = ? AND +state = 0"  # noqa:
 
 
 class AwaitingConsumer(SqlConsumer):
-    """Delivers the awaited job if it can start, and other jobs only while it is ready but cannot."""
+    """Delivers the awaited job if it can start, and other jobs only while it is ready but cannot, or pending."""
 
     def __init__(self, engine: MemoryEngine, queues: Sequence[str], awaited: RecordedJob) -> None:
         self._table = _AwaitingJobTable(queues)
@@ -37,16 +38,23 @@ class AwaitingConsumer(SqlConsumer):
         """See `Consumer.receive`."""
         with self._session.read():
             job, status = self._awaited.read()
-            if status != "ready":
+            if status not in ("ready", "pending"):
                 return super().receive(0)
-            self._table.only = job if read_keys(job.headers) is None else None
+            self._table.only = job if status == "ready" and read_keys(job.headers) is None else None
             if self._table.only is not None and (found := super().receive(limit)):
                 return found
             self._table.only = None
-            startable = sorted(super().receive(_ALL), key=lambda delivery: delivery.message.id != job.id)
+            startable = sorted(super().receive(_ALL), key=lambda delivery: _distance(delivery.message, job))
             if others := startable[limit:]:
                 self.settle([(delivery, Released()) for delivery in others])
             return startable[:limit]
+
+
+def _distance(message: Message, awaited: Message) -> int:
+    """Rank the awaited job first, and then the other jobs of its flow."""
+    if message.id == awaited.id:
+        return 0
+    return 1 if FLOW in awaited.headers and message.tags.get(FLOW) == awaited.tags.get(FLOW) else 2
 
 
 class _AwaitingJobTable(OrderedJobTable):

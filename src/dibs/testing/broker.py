@@ -146,7 +146,9 @@ class _Ledger(SqlLedger):
             return ending
         ending.cancel()
         self._observer.on_wait(self._broker, job)
-        if self._observer.is_eager and job.read().status == "delayed":
+        status = job.read().status
+        is_stuck = status == "delayed" or (status == "pending" and not self._broker.count_consumers())
+        if self._observer.is_eager and is_stuck:
             raise self._pending(job)
         ending = super().watch(job.message.id, is_ours=is_ours)
         if ending.done():
@@ -161,7 +163,7 @@ class _Ledger(SqlLedger):
         ending.add_done_callback(lambda _: has_ended.set())
         with suppress(InvalidStateError):  # the caller has stopped waiting
             while not has_ended.wait(_TIMEOUT):
-                if job.read().status in {"ready", "delayed"}:
+                if job.read().status in {"ready", "delayed", "pending"}:
                     bounded.set_exception(self._pending(job))
             if not ending.cancelled():
                 bounded.set_result(ending.result())
@@ -170,6 +172,8 @@ class _Ledger(SqlLedger):
         job, status = recorded.read()
         if status == "delayed":
             why = f"It waits for its {'retry' if job.attempt > 1 else 'delay'}. Call the sandbox's advance()."
+        elif status == "pending":
+            why = "It waits for other jobs of its flow. Call the sandbox's drain(), or advance() for a delay."
         elif any(queue.name == job.queue and queue.is_paused for queue in self._broker.queues()):
             why = f"Queue {job.queue!r} is paused."
         elif self._observer.is_eager:

@@ -9,9 +9,10 @@ import msgspec
 
 from dibs.brokers.memory.database import Database
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.tables.queries import DUE
+from dibs.brokers.tables.queries import DUE, PENDING, STALLED
 from dibs.brokers.tables.tags import read_headers
 from dibs.ledger.job_info import Status
+from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 
 #: The columns that can change during a job's life.
@@ -23,11 +24,25 @@ _ADDITIONS = (
     CREATE TRIGGER sandbox_keep AFTER DELETE ON dibs_jobs BEGIN
         REPLACE INTO sandbox_deleted VALUES ({", ".join(f"old.{name}" for name in _COLUMNS)});
     END""",  # noqa: S608 -- of constants
+    # A member of a flow gets a new row when it is released or fans out. Its end may erase the body.
+    "CREATE TABLE sandbox_bodies (id PRIMARY KEY, body)",
+    f"""
+    CREATE TRIGGER sandbox_member AFTER INSERT ON dibs_jobs WHEN instr(new.headers, '"{FLOW}"') BEGIN
+        REPLACE INTO sandbox_bodies VALUES (new.id, new.body);
+    END""",  # noqa: S608 -- of constants
+    """
+    CREATE TRIGGER sandbox_large_member AFTER INSERT ON dibs_bodies BEGIN
+        UPDATE sandbox_bodies SET body = new.body WHERE id = new.job;
+    END""",
 )
 # Served by the indexes of the ids.
-_SELECT = f"SELECT state, queue, priority, {DUE}, attempt, headers, ifnull(death_error, error) FROM {{}} WHERE id = ?"  # noqa: S608
+_SELECT = f"""
+SELECT state, queue, priority, {DUE}, attempt, headers, ifnull(death_error, error),
+    (SELECT body FROM sandbox_bodies WHERE id = job.id)
+FROM {{}} AS job WHERE id = ?"""  # noqa: S608 -- of constants
 _STORED, _DELETED = _SELECT.format("dibs_jobs"), _SELECT.format("sandbox_deleted")
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
+_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
 
 
 class JobState(NamedTuple):
@@ -55,16 +70,19 @@ class RecordedJob:
             final_status = self.final_status
         if row is None:  # a signal handler has changed it inside a transaction that was rolled back
             return JobState(self.message, final_status or "ready")
-        state, queue, priority, due, attempt, headers, error = row
-        status = final_status or _STATUSES[state]
+        state, queue, priority, due, attempt, headers, error, body = row
+        status = final_status or _MARKS.get(due) or _STATUSES[state]
+        is_stalled = due == STALLED  # its error is that of another job
+        due = None if due in _MARKS else due
         message = msgspec.structs.replace(
             self.message,
+            body=body or self.message.body,
             queue=queue,
             priority=priority,
             due=due,
             attempt=attempt,
             headers=read_headers(headers) if headers else self.message.headers,  # a private job loses them at its end
-            error=None if self.message.is_private else error,
+            error=None if self.message.is_private or is_stalled else error,
         )
         return JobState(message, "ready" if status == "delayed" and (due or 0) <= now_ms() else status)
 
