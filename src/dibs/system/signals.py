@@ -15,7 +15,6 @@ else:
 WAKING, HANG_UP, CHILD_EXIT = _chosen.WAKING, _chosen.HANG_UP, _chosen.CHILD_EXIT
 GROW: int | None = _chosen.GROW
 SHRINK: int | None = _chosen.SHRINK
-KILL = _chosen.KILL
 accept = _chosen.accept
 wake_thread = _chosen.wake_thread
 signal_self = _chosen.signal_self

@@ -18,8 +18,6 @@ HANG_UP = signal.SIGHUP
 CHILD_EXIT = signal.SIGCHLD
 #: The operator asks for one executor more, or one fewer.
 GROW, SHRINK = signal.SIGTTIN, signal.SIGTTOU
-#: Ends a process at once, and cannot be handled.
-KILL = signal.SIGKILL
 
 
 def accept(number: int) -> None:

@@ -27,7 +27,6 @@ WAKING = HANG_UP = signal.SIGBREAK
 #: Python accepts a handler for few signals, and nothing else sends this one to a process that continues.
 CHILD_EXIT = signal.SIGABRT
 GROW = SHRINK = None
-KILL = signal.SIGTERM
 
 _EVENT_MODIFY_STATE = 2
 _create_event = declare("CreateEventW", HANDLE, LPVOID, BOOL, BOOL, LPCWSTR)
