@@ -92,7 +92,7 @@ class FlowEntries:
         for step in steps:
             if (message := calls.get(step.job)) is not None:
                 outcome = Dead("dependency", causes[step.cause].error) if step.cause else Cancelled()
-                self.end(message, outcome, now, has_ended=changed[step.job])
+                self.end(message, outcome, now, has_ended=changed[step.job] or is_taking_over)
             elif step.state not in SEEN:
                 # A job that a former owner has released may have run, and a replay would hide that outcome.
                 if changed[step.job] and (step.state == "pending" or not is_taking_over):

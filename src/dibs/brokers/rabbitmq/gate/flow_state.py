@@ -28,7 +28,7 @@ from dibs.brokers.rabbitmq.gate.protocol import LogPart, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.wire import Death
-from dibs.model.flows import death_detail
+from dibs.model.flows import FIRST_VERSION, death_detail
 from dibs.model.message import Message
 from dibs.outcome import Cancelled, Dead
 
@@ -143,9 +143,13 @@ class FlowState:
         for _ in range(SLICE):
             if not self._unapplied and not self._read_message():
                 break
-            if (record := self._unapplied.popleft()).children:
+            record = self._unapplied.popleft()
+            # A replay in the same batch would hide the stall that a former owner wrote to the ledger.
+            may_hide = not self._has_taken_over and record.state == "ready" and record.version != FIRST_VERSION
+            if record.children or may_hide:
                 self._apply(batch)
                 batch = []
+            if record.children:
                 self._unfold(record)
             else:
                 batch.append(record)
