@@ -1,0 +1,128 @@
+"""Adds the log of flows to the simulated server."""
+
+from dibs.brokers.flows import records
+from dibs.brokers.rabbitmq.gate.protocol import Offer
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Replayed
+from dibs.brokers.rabbitmq.ledger.history import JobHistory
+from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance
+from dibs.model.flows import Stencil, with_membership
+from dibs.model.message import Message
+from tests.brokers.rabbitmq.gate.simulation import Queue, Server, Worker
+
+
+def member(job_id, inputs=(), *, flow="flow", version=1, delay=0, padding="", **fields):
+    """Return a job whose arguments are the results of its inputs."""
+    stencil = Stencil()
+    texts = [stencil.placeholder(each, must_succeed=True, is_private=False) for each in inputs]
+    body = b'{"args":[%b],"kwargs":{}}' % ",".join(f'"{text}"' for text in [*texts, padding] if text).encode()
+    body = stencil.write(body, delay=delay) if inputs else body
+    return with_membership(Message(body=body, queue="q", id=job_id, task="task", **fields), flow, version)
+
+
+class FlowWorker(Worker):
+    def report(self):
+        report = self.worker_state.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes, flows=True))
+        self.server.reports.ready.append(report)
+        self.worker_state.confirm(report)
+
+    def message(self, job_id):
+        return next(job.message for job in self.jobs.values() if job.message.id == job_id)
+
+    def record(self, state="done", result=b"1"):
+        """Store the ends of its jobs in the log, without reporting them."""
+        for job in self.jobs.values():
+            self.server.write(records.ended(job.message, state, self.server.now, result=result))
+
+    def finish(self, state="done", result=b"1"):
+        self.record(state, result)
+        super().finish()
+
+
+class FlowServer(Server):
+    def __init__(self):
+        self.log, self.letters = Queue(), []
+        self.prefetch, self.size_limit = 65535, None
+        super().__init__()
+
+    def worker(self, slots=1, takes=None):
+        return FlowWorker(self, slots, takes)
+
+    def old_worker(self, slots=1):
+        return Worker(self, slots, None)
+
+    def write(self, *written):
+        self.log.ready.append(records.encode(written))
+
+    def send(self, *members):
+        self.write(*records.enqueued(members, self.now, with_calls=True))
+
+    def replay(self, letter):
+        self.send(advance(letter, REPLAY_STEP))
+
+    def fan_out(self, job_id, *children):
+        parent = member(job_id, [child.id for child in children], version=2)
+        self.write(records.fanned_out(parent, children, self.now, with_calls=True))
+
+    def request_cancel(self, job_id):
+        self.control.cancels[job_id] = self.now
+        self.control._next += 1
+
+    def shown(self, job_id):
+        """Return the status that the owners' entries give a job."""
+        history = JobHistory(job_id)
+        for entry in self.ledger:
+            if isinstance(entry, Replayed) and job_id in entry.ids:
+                history.add_replayed(entry.at, entry.queue)
+            elif isinstance(entry, Awaiting | Ended) and entry.id == job_id:
+                history.add_ended(entry) if isinstance(entry, Ended) else history.add_awaiting(entry)
+        return "pending" if history.is_pending else {0: "ready", 3: "dead", 5: "cancelled"}[history.state]
+
+    def replace_owner(self):
+        self.log.requeue()
+        super().replace_owner()
+        self.owner.flows.log.is_expected = True
+        self._is_subscribed = False
+
+    def step(self, crash_after=None):
+        flows, owner_step, count = self.owner.flows, self.owner.step, 0
+        self.now += 1
+        if self.owner.reads_jobs and not self._is_subscribed:
+            self._is_subscribed = True
+            flows.log.request_marker()
+        while self._is_subscribed and self.log.ready and len(self.log.held) < self.prefetch:
+            content, (_, tag) = self.log.deliver()
+            flows.on_log(tag + 1, content)
+
+        def step_with_flows(now, is_full):
+            nonlocal count
+            step, effects = owner_step(now, is_full=is_full), self._effects(flows.take_step(now))
+            count = len(effects)
+            for apply, item in effects[:crash_after]:
+                apply(item)
+            return step if crash_after is None or crash_after >= count else type(step)()
+
+        owner = self.owner
+        owner.step = step_with_flows
+        try:
+            return super().step(crash_after) or bool(count)
+        finally:
+            del owner.step
+
+    def _effects(self, step):
+        flows, log = self.owner.flows, self.log
+        marker = flows.log.take_marker() if self._is_subscribed else None
+        phases = [
+            (self.request_cancel, step.cancels),
+            (self.letters.append, step.letters),
+            (self.ledger.append, [entry for entry, _ in step.entries]),
+            (log.ready.append, [*step.to_log, *(step.snapshot.messages if step.snapshot else ())]),
+            (self._acknowledge_up_to, [step.snapshot.tag] if step.snapshot else []),
+            (lambda tag: log.held.pop(tag - 1, None), step.spent),
+            (lambda size: flows.releases.on_size(size, self.size_limit), filter(None, [step.untried_bytes])),
+            (log.ready.append, filter(None, [marker])),
+            (bool, [None] * (step.next_at is not None)),
+        ]
+        return [(apply, item) for apply, items in phases for item in items]
+
+    def _acknowledge_up_to(self, last):
+        self.log.held = {tag: content for tag, content in self.log.held.items() if tag >= last}
