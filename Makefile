@@ -18,16 +18,25 @@ CLUSTER := tests/crash/test_rabbit_cluster.py
 NEWEST_POSTGRES := 18
 PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
+WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
+# tests/conftest.py and its servers need Linux.
+PLATFORM_TESTS := -m pytest -q -p no:randomly --durations=5 --confcutdir tests/system tests/system tests/platforms
+# These modules are refused before they are imported.
+NOT_ON_MACOS := tools/chaos/
+NOT_ON_WINDOWS := $(NOT_ON_MACOS)|tools/top/|system/terminal
 
 # Runs tests ($2) on a release of RabbitMQ ($1). A release that cannot be installed is named at the end.
 on_release = if tools/releases rabbitmq-$1 2>>$(MISSING); then DIBS_TEST_RABBITMQ=$1 $(PYTEST) $(MANY) $2 $(ARGS); fi
+
+# Checks the types for another system ($1), except in some modules ($2).
+types_on = $(BIN)/mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent --exclude '$2' src
 
 export PYTHON
 # The tests start thousands of programs, as users do: with the bytecode that Python keeps, whatever the environment says.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-postgres test-releases check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-postgres test-releases test-macos test-wine wine check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -40,7 +49,7 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
-		--ignore $(PROOF) $(ARGS)
+		--ignore $(PROOF) --ignore tests/platforms $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
@@ -74,14 +83,26 @@ test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ
 	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)")
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
+test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
+	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)
+
+test-wine: system wine ## Run the platform tests with Python for Windows, under Wine (needs micromamba)
+	$(WITH_SERVERS) tools/on wine $(PLATFORM_TESTS) $(ARGS)
+
+wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micromamba)
+	@tools/setup wine
+	@tools/releases windows-3.11
+
 check: lint types docs test ## Check format, style, types and docs, and run the tests
 
 lint: $(VENV)/.installed-dev ## Check format and style
 	$(BIN)/ruff format --check
 	$(BIN)/ruff check
 
-types: $(VENV)/.installed-dev ## Check types with mypy (strict) and pyright
+types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
 	$(BIN)/mypy
+	$(call types_on,darwin,$(NOT_ON_MACOS))
+	$(call types_on,win32,$(NOT_ON_WINDOWS))
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(PYTEST) -q tests/types
 

@@ -1,0 +1,110 @@
+"""The README from top to bottom. Its code and commands are read from the file."""
+
+import re
+import shutil
+from itertools import pairwise
+
+from tests.platforms.project import ROOT, SERVERS, has_ended
+from tests.support.waiting import until
+
+README = (ROOT / "README.md").read_text(encoding="utf-8")
+CODE = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+#: The examples that are named files.
+FILES = {found[1]: code for code in CODE if (found := re.match(r"# (\w+\.py)\n", code))}
+RECIPES = [code for code in CODE if code not in FILES.values()]
+
+MANAGE = """
+import os, sys
+from django.core.management import execute_from_command_line
+
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+execute_from_command_line(sys.argv)
+"""
+#: `django.tasks` needs Django 6, which needs Python 3.12.
+DJANGO_TASKS = """
+from dibs.django import app
+
+@app.task
+def total(a: int, b: int) -> int:
+    return a + b
+"""
+
+
+def command(start):
+    [line] = re.findall(rf"^\$ ({re.escape(start)}.*?)(?: +#.*)?$", README, re.MULTILINE)
+    return line
+
+
+def test_the_first_job_runs_with_the_defaults(project):
+    project.write("tasks.py", FILES["tasks.py"])
+    worker = project.start(*command("dibs worker tasks").split())
+
+    assert project.paste(command("python -c")) == "Hello, Ada!\n"
+    assert project.run("dibs", "doctor").endswith("nothing wrong\n")
+    worker.press_ctrl_c()
+    assert worker.wait() == 0
+    assert not re.search("WARNING|ERROR|Traceback", worker.output)
+
+
+def test_the_recipes_run(project):
+    project.write("tasks.py", FILES["tasks.py"])
+    project.write("recipes.py", "\n".join(RECIPES))
+    script = """
+from recipes import *
+print(fetch.enqueue("page").result(), sync.enqueue(7).result())
+"""
+    project.start("dibs", "worker", "recipes:app", "-p", "1")
+
+    assert project.run("python", "-c", script) == "None None\n"
+    assert "Europe/Berlin" in project.run("dibs", "schedules")
+
+
+def test_the_pytest_fixture_runs_a_job(project):
+    for name in ("tasks.py", "test_tasks.py"):
+        project.write(name, FILES[name])
+
+    assert "1 passed" in project.run("python", "-m", "pytest", "-q")
+    assert not project.has("dibs.db")
+
+
+def test_manage_py_runs_a_worker_until_ctrl_c(project):
+    project.write("settings.py", FILES["settings.py"].replace("...", '"shop"') + 'SECRET_KEY = "test"\n')
+    project.write("manage.py", MANAGE)
+    (project.folder / "shop").mkdir()
+    project.write("shop/tasks.py", DJANGO_TASKS)
+    enqueue = "from shop.tasks import total; print(total.enqueue(1, 2).result())"
+    worker = project.start("python", "manage.py", "dibs", "worker", "-p", "1")
+    supervisor = worker.supervisor.pid
+
+    assert project.run("python", "manage.py", "shell", "-v", "0", "-c", enqueue) == "3\n"
+    assert worker.process.poll() is None
+    worker.press_ctrl_c()
+    assert worker.wait() == 0
+    assert has_ended(supervisor)
+
+
+def test_another_worker_starts_the_message_of_a_killed_one(project):
+    (project.folder / "examples").mkdir()
+    shutil.copy(ROOT / "examples" / "tutorial.py", project.folder / "examples")
+    start = command("dibs worker examples").split()
+    workers = [project.start(*start), project.start(*start)]
+
+    assert len(project.paste(command("dibs send").replace("Pune", "Pune" + "." * 100)).split()) == 2
+    for line in ("started Pune", "finished Oslo."):
+        until(lambda line=line: any(line in worker.output for worker in workers))
+    busy, idle = sorted(workers, key=lambda worker: "started Pune" not in worker.output)
+    busy.supervisor.kill()
+
+    idle.wait_for("started Pune")
+    assert "finished Pune" not in busy.output
+
+
+def test_a_waiting_job_moves_through_every_broker(project):
+    project.write("tasks.py", FILES["tasks.py"].replace("Dibs()", 'Dibs(namespace="moving")'))
+    urls = ["sqlite:///dibs.db", *SERVERS.values(), "sqlite:///last.db"]
+    job = project.run("dibs", "enqueue", f"{project.folder / 'tasks.py'}:app.greet", '"Ada"').split()[-1]
+
+    for old, new in pairwise(urls):
+        project.run("dibs", "move", old, new, "--app", "tasks:app", "--yes")
+
+    assert job in project.run("dibs", "jobs", "--app", "tasks:app", "--url", urls[-1], "--json")
