@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
 
 import pytest
 
+from dibs import Dibs
 from dibs.brokers.move_contract import MoveItem
 from dibs.cli.move import _Bar, _tell_doubt
 from dibs.model.message import Message
@@ -37,6 +40,18 @@ def test_what_was_moved_is_counted(shell: Shell) -> None:
     assert lines == [["queue", "state", "moved", "left"], ["fragile", "dead", "2", "0"]]
     assert moved.err == ""
     assert len(shell.ok("dead", "list", "fragile", "--json", DIBS_URL=_THERE).json()) == 2
+
+
+def test_it_says_that_unfinished_flows_stay(shell: Shell, tmp_path: Path) -> None:
+    with closing(Dibs(f"sqlite:///{tmp_path}/flows.db")) as app:
+        step = app.task(name="step")(lambda value: value)
+        step.enqueue(step.prepare(1).output)
+
+    moved = shell.ok("move", app.url, _THERE, "--yes")
+
+    *table, remark = moved.out.splitlines()
+    assert [line.split() for line in table[1:]] == [["default", "ready", "0", "1"], ["default", "delayed", "0", "1"]]
+    assert remark.startswith("Unfinished flows stay in ")
 
 
 def test_how_far_it_is_can_be_shown_before_anything_has_moved() -> None:

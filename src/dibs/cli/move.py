@@ -53,6 +53,7 @@ not moved:
   A job stays in the source and is reported if it is too large or delayed too
   long for the target, if it would lose a header, or if another job in a
   database target has its id. RabbitMQ's queue dibs.dead is not moved.
+  A flow stays in the source until it has finished, with its dead letters.
 
 after an interruption:
   Run the command again with the same URLs. Until then, up to 500 jobs count as
@@ -71,6 +72,7 @@ JSON output:
   moved           queue, state, moved and left of each group
   total           the number of moved jobs
   running         the number of running jobs in the source, by queue
+  has_flows       whether unfinished flows stay in the source
   possibly_twice  jobs that an earlier move may also have sent
   in_doubt        jobs that the target did not confirm
   schedules       the names of the moved schedules
@@ -234,8 +236,10 @@ def _report(
     tally = mover.tally
     try:
         left, running = mover.look(names)
+        flows = origin.flows.summary()
+        has_flows = bool(flows.unfinished_flows or flows.stalled_flows or flows.unread)
     except DibsError:  # the source is what is wrong
-        left, running = {}, {}
+        left, running, has_flows = {}, {}, False
     rows = tally.rows(left)
     if options.json:
         print_json(
@@ -243,6 +247,7 @@ def _report(
                 "moved": rows,
                 "total": tally.total,
                 "running": running,
+                "has_flows": has_flows,
                 "possibly_twice": tally.possibly_twice,
                 "schedules": tally.schedules,
                 "in_doubt": tally.in_doubt,
@@ -252,7 +257,7 @@ def _report(
         )
     else:
         print_table(rows, "no jobs to move" if tally.schedules else "nothing to move")
-        for line in _remarks(origin, tally, running):
+        for line in _remarks(origin, tally, running, has_flows=has_flows):
             print(visible(line))
     if error is not None:
         print(f"dibs: {visible(mask(str(error)))}", file=sys.stderr)
@@ -260,12 +265,14 @@ def _report(
         print("dibs: The move is incomplete. Run the same command again to continue.", file=sys.stderr)
 
 
-def _remarks(origin: Broker, tally: MoveCounts, running: dict[str, int | None]) -> Iterator[str]:
+def _remarks(origin: Broker, tally: MoveCounts, running: dict[str, int | None], *, has_flows: bool) -> Iterator[str]:
     count = sum(each or 0 for each in running.values())
     if count:
         yield f"{count} running in {origin.location}: they stay with their workers. Run this again, or use --wait."
     elif None in running.values():
         yield f"{origin.location} cannot count running jobs. Run this again after its workers have stopped."
+    if has_flows:
+        yield f"Unfinished flows stay in {origin.location}. Keep a worker there until they have finished."
     if tally.schedules:
         yield f"Schedules moved: {len(tally.schedules)}"
     if tally.possibly_twice:

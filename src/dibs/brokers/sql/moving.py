@@ -30,15 +30,18 @@ _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "
 
 #: The start of a query for the jobs to move.
 CANDIDATES = f"SELECT seq, {queries.BODY_SIZE} FROM dibs_jobs"  # noqa: S608 -- of constants
+#: A flow that can still advance stays where it is, with all its jobs. Served by the primary keys.
+IS_MOVABLE = """(headers IS NULL OR 0 = coalesce((
+    SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = id)), 0))"""
 #: The order of each state's index.
 _ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
 # Each is served by its state's index, in its order.
 NEXT = {
-    state: f"{CANDIDATES} WHERE state = {_STATES[state]} AND queue = ? ORDER BY {order} LIMIT ?"
+    state: f"{CANDIDATES} WHERE state = {_STATES[state]} AND queue = ? AND {IS_MOVABLE} ORDER BY {order} LIMIT ?"
     for state, order in _ORDERS.items()
 }
 #: Parked jobs that are due count as ready.
-NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue LIMIT {BATCH}"
+NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue AND {IS_MOVABLE} LIMIT {BATCH}"
 # Served by dibs_running: no worker has the id 0.
 MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs

@@ -42,7 +42,9 @@ _READY = """
 SELECT id, enqueued, due FROM dibs_jobs WHERE state = 0 AND queue = ?1 AND lane BETWEEN 2 * ?2 AND 2 * ?2 + 1
 ORDER BY lane DESC, xid, seq LIMIT ?3
 """
-_NEXT_TO_MOVE = f"{moving.CANDIDATES} WHERE state = 0 AND queue = ? ORDER BY lane DESC, xid, seq LIMIT ?"
+_NEXT_TO_MOVE = f"""
+{moving.CANDIDATES} WHERE state = 0 AND queue = ? AND {moving.IS_MOVABLE} ORDER BY lane DESC, xid, seq LIMIT ?
+"""
 
 _TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
     "start": "minute",
