@@ -18,8 +18,9 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.sql import pending, rows
 from dibs.brokers.sql.changes import JobEnded
 from dibs.brokers.sql.settlement import Settled
+from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import STALLED
+from dibs.ledger.job_info import Ending
 from dibs.model.flows import FLOW, InputEnd, InputUnusable, death_detail, membership_of, release
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, FannedOut, Outcome
@@ -61,6 +62,23 @@ class FlowChanges:
         """Record that the members among these dead letters are deleted."""
         return self.table.apply([records.following(job_id, "cancelled", self._stored_now) for job_id in ids])
 
+    def catch_up(self, ids: Collection[str]) -> Effects:
+        """Record the state in the rows of these members, where it differs. A missing row counts as cancelled."""
+        endings = queries.outcomes(self._connection, ids, prefix="", missing=Ending(status="cancelled"))
+        now, found = self._stored_now, []
+        for job_id, step in self.table.steps(ids).items():
+            if (ending := endings.get(job_id)) is None:
+                found += [records.following(job_id, "ready", now)] if step.state == "dead" else []
+            elif ending.status == "done":
+                detail = "" if ending.result is not None else ending.note or ""
+                found.append(records.following(job_id, "done", now, result=ending.result, detail=detail))
+            elif ending.status != "dead":
+                found.append(records.following(job_id, "cancelled", now))
+            elif step.state not in ("dead", "stalled"):
+                detail = death_detail(ending.reason or "", ending.error)
+                found.append(records.following(job_id, "dead", now, detail=detail))
+        return self.table.apply(found)
+
     def rewrite(self, taken: Sequence[rows.JobRow], effects: Effects) -> list[tuple[Message, rows.JobRow]]:
         """Return the new rows of `affected` jobs. The messages have the queues' stored names."""
         ends = self.table.ends_of([step.job for step in effects.ready if step.waits])
@@ -73,7 +91,12 @@ class FlowChanges:
                 continue
             row = rows.to_row(message := pending.hold(message), "")
             if (cause := causes.get(old.id)) is not None:
-                row.due, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
+                row.due, row.reason, row.death_error, row.ended = (
+                    queries.STALLED,
+                    "dependency",
+                    cause.error,
+                    self._now,
+                )
             new.append((message, row))
         return new
 

@@ -5,7 +5,7 @@
 
 The public methods of `Transaction` follow a job's life. The consequences are written once, in its private methods:
 `_insert` for a new job, `_line_up` for a job that waits, `_requeue` for a job that lost its holder, `_end` for
-every way in which a job ends, and `advance` for the jobs that wait for it. Only two shortcuts of an engine bypass
+every way in which a job ends, and `_advance` for the jobs that wait for it. Only two shortcuts of an engine bypass
 this module: the insert and the claim of plain jobs, which have no consequence but a wake-up.
 """
 
@@ -115,7 +115,7 @@ class Transaction:
                     send.merged = self._insert(send.messages, send.rows, may_merge=True)
                     merges.store(self._connection, send.merged)
                     if send.members:
-                        self.advance(self._flows(send.prefix).enqueue(send.members))
+                        self._advance(self._flows(send.prefix).enqueue(send.members))
 
     def enqueue_or_refuse(self, send: rows.NewJobs, location: str) -> DibsError | None:
         """Insert all jobs of a send, or none and return the error. The transaction can continue either way."""
@@ -234,25 +234,9 @@ class Transaction:
         self.changes.has_private_end |= settlement.has_private
         return Recorded(lost, uncounted, blocked)
 
-    def advance(self, effects: Effects) -> None:
-        """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
-        flows = self._flows()
-        skipped = [step.job for step in effects.skipped]
-        while ids := flows.affected(effects):
-            new = flows.rewrite(self._jobs.take_pending(self._connection, ids), effects)
-            self._jobs.insert(self._connection, [row for _, row in new])
-            self._jobs.store_bodies(self._connection, [message for message, _ in new])
-            released = [message for message, row in new if row.due != PENDING and row.reason is None]
-            self._line_up([message.queue for message in released], parking.gated_ids(released))
-            deaths = [_death(message, row) for message, row in new if row.reason is not None]
-            self._announce(deaths)
-            if not (unusable := [event for event in deaths if event.reason != "dependency"]):
-                break
-            effects = flows.end(unusable)
-            skipped += [step.job for step in effects.skipped]
-        if skipped:
-            self._request_cancels(skipped)
-            self._cancel_requested()
+    def catch_up(self, ids: Collection[str]) -> None:
+        """Tell their flows what an older version has done to these members."""
+        self._advance(self._flows().catch_up(ids))
 
     def leave(self, worker: int, most: int = ALL) -> Departure:
         """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
@@ -303,7 +287,7 @@ class Transaction:
         ids = self._jobs.replay(self._connection, places)
         pruning.forget_notes(self._connection, ids)
         self._line_up([queue] * len(ids), ids)
-        self.advance(self._flows().replay(ids))
+        self._advance(self._flows().replay(ids))
         return len(ids)
 
     def drop(self, places: Sequence[Place]) -> int:
@@ -311,7 +295,7 @@ class Transaction:
         self._jobs.lock_flows(self._connection, None)
         ids = self._jobs.drop(self._connection, places)
         self._end([], deleted=ids)
-        self.advance(self._flows().drop(ids))
+        self._advance(self._flows().drop(ids))
         return len(ids)
 
     def prune(self, most: int) -> int:
@@ -381,7 +365,7 @@ class Transaction:
         self._insert(children.messages, children.rows, may_merge=False)
         self._jobs.insert(self._connection, parents.rows)
         self._store_parts(parents.messages, tagged=parents.messages)
-        self.advance(self._flows().fan_out(fan_outs))
+        self._advance(self._flows().fan_out(fan_outs))
 
     def _store_parts(self, messages: Iterable[Message], *, tagged: Iterable[Message]) -> None:
         """Store the large bodies of `messages`, and index the tags of `tagged`."""
@@ -458,7 +442,7 @@ class Transaction:
         if deleted:
             self._jobs.forget(self._connection, deleted)
         if members := [event for event in events if FLOW in event.headers]:
-            self.advance(self._flows().end(members, outcomes))
+            self._advance(self._flows().end(members, outcomes))
 
     def _announce(self, events: list[JobEnded]) -> None:
         """Tell the schedules about ends, and the waiting callers after the commit."""
@@ -466,6 +450,26 @@ class Transaction:
             self._jobs.lock(self._connection, end_events.lock_names(events))
             end_events.handle(self._connection, events, self._prefix)
             self.changes.ended += events
+
+    def _advance(self, effects: Effects) -> None:
+        """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
+        flows = self._flows()
+        skipped = [step.job for step in effects.skipped]
+        while ids := flows.affected(effects):
+            new = flows.rewrite(self._jobs.take_pending(self._connection, ids), effects)
+            self._jobs.insert(self._connection, [row for _, row in new])
+            self._jobs.store_bodies(self._connection, [message for message, _ in new])
+            released = [message for message, row in new if row.due != PENDING and row.reason is None]
+            self._line_up([message.queue for message in released], parking.gated_ids(released))
+            deaths = [_death(message, row) for message, row in new if row.reason is not None]
+            self._announce(deaths)
+            if not (unusable := [event for event in deaths if event.reason != "dependency"]):
+                break
+            effects = flows.end(unusable)
+            skipped += [step.job for step in effects.skipped]
+        if skipped:
+            self._request_cancels(skipped)
+            self._cancel_requested()
 
     def _flows(self, prefix: str | None = None) -> FlowChanges:
         """Return the tables of flows. New flows get the namespace `prefix`, by default the transaction's."""

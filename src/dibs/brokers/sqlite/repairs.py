@@ -9,12 +9,29 @@ from collections.abc import Sequence
 
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, parking
+from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import tags
 
 #: The jobs that one transaction repairs.
 _REPAIRED_AT_ONCE = 1000
 #: The rows of `dibs_tags` that one step checks, which takes about a millisecond, and the seconds between two steps.
 _SWEPT_AT_ONCE, _SWEEP_EVERY = 2000, 5.0
+#: Seconds between two comparisons of as many members of flows with their jobs.
+_COMPARE_EVERY = 1.0
+
+# Served by dibs_flows_open, dibs_steps_of and the index of the ids. A step is outdated if its job has ended without
+# it, or if its dead letter was replayed or dropped. The index yields a flow's steps by rowid. Naming that order
+# would make SQLite sort the whole flow.
+_STEPS = """
+SELECT step.flow, step.rowid, CASE
+    WHEN step.state IN ('done', 'cancelled', 'skipped') THEN NULL
+    WHEN step.state = 'dead' THEN iif((SELECT state FROM dibs_jobs WHERE id = job) IS 3, NULL, job)
+    ELSE iif((SELECT state FROM dibs_jobs WHERE id = job) < 3, NULL, job) END
+FROM dibs_flows AS known INDEXED BY dibs_flows_open CROSS JOIN dibs_steps AS step
+WHERE known.flow >= :flow AND (unfinished > 0 OR stalled > 0)
+AND step.flow = known.flow AND step.rowid > iif(known.flow = :flow, :step, 0)
+ORDER BY known.flow LIMIT :most
+"""
 
 
 def repair_gate(session: Session, queues: Sequence[str]) -> None:
@@ -51,3 +68,29 @@ class TagSweeper:
         else:
             self._next_sweep = time.monotonic() + _SWEEP_EVERY
         self._swept = following
+
+
+class FlowSweeper:
+    """Tells the unfinished flows about the ends, replays and drops that an older version recorded, in small steps."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._next_sweep = 0.0
+        #: The flow and the row of the last member that was compared.
+        self._swept = "", 0
+
+    def sweep(self) -> None:
+        """Take a step if it is time. While steps find differences, each call takes one."""
+        if time.monotonic() < self._next_sweep:
+            return
+        flow, step = self._swept
+        with self._session.read():
+            found = self._session.connection.execute(
+                _STEPS, {"flow": flow, "step": step, "most": _SWEPT_AT_ONCE}
+            ).fetchall()
+        if outdated := [job_id for _, _, job_id in found if job_id is not None]:
+            with transaction(self._session, size=len(outdated) * 512) as changing:
+                changing.catch_up(outdated)
+        else:
+            self._next_sweep = time.monotonic() + _COMPARE_EVERY
+        self._swept = found[-1][:2] if len(found) == _SWEPT_AT_ONCE else ("", 0)
