@@ -65,6 +65,14 @@ def test_a_stalled_job_is_pending_again_after_a_replay(in_any_order):
     assert in_any_order(make, lambda job: (job.status, job.reason, job.error)) == ("pending", None, None)
 
 
+def test_a_release_voids_a_stall_without_a_replay_entry(in_any_order):
+    def make(job):
+        stalls = [stalled(job, NOW + 5), stalled(job, NOW + 6)]
+        return [*stalls, Awaiting(job, 1, NOW + 9, False), over(job, at=NOW + 20, result=b"7")]
+
+    assert in_any_order(make, lambda job: (job.status, job.reason, job.result)) == ("done", None, b"7")
+
+
 def test_a_stalled_job_stays_when_the_dead_letters_of_its_queue_are_dropped(in_any_order):
     def make(job):
         return [handed_over(job, headers=GATED), stalled(job, NOW + 5), Dropped(None, "a", NOW + 9)]

@@ -223,6 +223,10 @@ class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
     due: int | None = None
     body: bytes | None = None
 
+    def revives(self, reason: str | None, ended: int) -> bool:
+        """Tell whether it voids an end. A new owner may not know that its predecessor recorded a stall."""
+        return reason == "dependency" and ended < self.at
+
 
 class FanOut(Ended, frozen=True, tag=41, array_like=True):
     """A run fanned out. It has a kind of its own, because older readers take an unknown outcome for a cancel."""

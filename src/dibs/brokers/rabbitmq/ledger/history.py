@@ -281,8 +281,11 @@ class JobHistory:
         """Apply a merge and a release, after all other entries: the enqueue may be recorded later than they are."""
         if self.merge is not None:
             self._apply_merge(self.merge)
-        if self.awaiting is not None and not self.awaiting.is_pending:
-            self._apply_release(self.awaiting)
+        if (awaiting := self.awaiting) is not None:
+            while self.ended is not None and awaiting.revives(self.reason, self.ended):
+                self._forget_ends_before(self.ended + 1)
+            if not awaiting.is_pending:
+                self._apply_release(awaiting)
 
     def _apply_release(self, release: Awaiting) -> None:
         if release.body is not None:

@@ -14,7 +14,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Ended, Enqueued, Merged, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Enqueued, Merged, Replayed
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.model.message import now_ms
@@ -150,6 +150,8 @@ class ResultWatcher:
                     self._found[entry.id] = [
                         end for end in self._found[entry.id] if (end.enqueued or second) >= second
                     ]
+                elif isinstance(entry, Awaiting) and (ends := self._found.get(entry.id)):
+                    ends[:] = [end for end in ends if not entry.revives(end.reason, end.at)]
                 elif isinstance(entry, Replayed):
                     for job_id in self._found.keys() & entry.ids:
                         self._found[job_id] = [end for end in self._found[job_id] if end.at >= entry.at]
