@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Generator, Sequence
 
 from dibs.brokers.contract import PurgeState
@@ -14,6 +15,9 @@ from dibs.brokers.rabbitmq.gate.operations import RabbitGate
 from dibs.model.flows import membership_of
 from dibs.model.message import Message
 
+#: Seconds between two checks whether an owner reads the log of flows.
+_ELECTION_PAUSE = 0.05
+
 
 class GateSource:
     """Used by one thread."""
@@ -21,6 +25,7 @@ class GateSource:
     def __init__(self, gate: RabbitGate) -> None:
         self._gate = gate
         self._leader: GateLeader | None = None
+        self._has_owner = False
         #: Set during `take`. The `hold` of each piece is its assignment.
         self.drainer: Drainer | None = None
 
@@ -45,7 +50,13 @@ class GateSource:
         if membership_of(letter.headers) is None:
             return False
         self._leader = self._leader or self._gate.stand_by()
-        links = None if self._leader is None else RabbitFlows(self._gate).links(letter.id)
+        if self._leader is None:
+            return False
+        flows, deadline = RabbitFlows(self._gate), time.monotonic() + self._gate.context.timeout
+        while not self._has_owner and time.monotonic() < deadline:
+            self._has_owner = flows.summary().has_reader
+            time.sleep(_ELECTION_PAUSE)
+        links = flows.links(letter.id)
         return links is not None and any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
 
     def close(self) -> None:
