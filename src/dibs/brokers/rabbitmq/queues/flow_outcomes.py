@@ -50,6 +50,7 @@ def prepare(
     # dibs 0.2.0 replays a member into its queue, at the version at which it died.
     behind = 0 if hold.is_from_log or membership_of(message.headers) is None else REPLAY_STEP
     message, now = advance(message, behind) if behind else message, now_ms()
+    children: Sequence[Message] = ()
     match outcome:
         case Done():
             result, note = (None, None) if message.is_private else (outcome.result, outcome.note)
@@ -61,7 +62,7 @@ def prepare(
         case Dead():
             return _bury(hold, message, outcome, worker)
         case RetryIn():
-            job, children = advance(replacement_of(message, outcome, worker).message, behind + 1), ()
+            job = advance(replacement_of(message, outcome, worker).message, behind + 1)
             (record,) = records.enqueued([job], now, with_calls=True)
         case FannedOut():
             job, children = advance(outcome.message, behind), outcome.children

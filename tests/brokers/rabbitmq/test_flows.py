@@ -1,0 +1,218 @@
+"""Flows where RabbitMQ differs: size limits, permissions, no ledger, moves, and the order of a worker's writes."""
+
+import math
+import os
+from contextlib import ExitStack, closing
+
+import pytest
+
+from dibs import Dead, Dibs, Done, MessageTooLarge
+from dibs.brokers.contract import are_drained
+from dibs.brokers.flows import records
+from dibs.brokers.rabbitmq.gate import consumer as gated
+from dibs.brokers.rabbitmq.ledger import journal
+from dibs.brokers.rabbitmq.queues import wire
+from dibs.brokers.rabbitmq.queues.batch import batch_of
+from dibs.brokers.rabbitmq.queues.producer import Producer
+from dibs.model.backoff import Backoff
+from dibs.model.message import now_ms
+from dibs.model.selection import EVERY
+from dibs.outcome import RetryIn
+from tests.conformance.asking import a_run, status
+from tests.conformance.flowing import Mill
+from tests.crash.test_gate_rabbitmq import documented_user
+from tests.support.waiting import TIMEOUT, receive, until
+from tests.support.worlds_rabbitmq import RabbitWorld
+
+#: Amazon MQ's default.
+SIZE = 524_288
+
+
+@pytest.fixture
+def world(rabbit_node):
+    with rabbit_node.message_limit(SIZE), closing(RabbitWorld(rabbit_node)) as world:
+        yield world
+
+
+@pytest.fixture
+def mill(world):
+    with closing(Dibs(world.url, namespace=world.namespace)) as app:
+        yield Mill(app)
+        world.open().declare(app.declared())  # the world deletes only the queues that it knows
+
+
+@pytest.fixture
+def submitted(monkeypatch):
+    """The batches that workers publish, in order."""
+    batches, submit = [], Producer.submit
+    monkeypatch.setattr(
+        Producer, "submit", lambda self, batch, on_over: (batches.append(batch), submit(self, batch, on_over))
+    )
+    return batches
+
+
+def noise():
+    """Return a text that exceeds the server's limit even after compression."""
+    return os.urandom(SIZE * 15 // 16).hex()
+
+
+def test_ends_share_a_message_and_follow_the_dead_letter_and_its_alert(mill, world, submitted):
+    members = [mill.number.prepare(value) for value in range(5)]
+    job = mill.finish.enqueue([member.ended for member in members])
+
+    with mill.holding(*members) as (consumer, (dying, *others)):
+        consumer.settle([(each, Done(b"1", run=a_run())) for each in others])
+        until(lambda: submitted)
+        alert = mill.number.prepare(9).message
+        consumer.settle([(dying, Dead("failed", "no", follow_ups=(alert,)))])
+        until(lambda: len(submitted) == 4)
+
+    sent = [envelope for batch in submitted for envelope in batch.envelopes]
+    queues = ["dibs.gate.flows", "default.dead", "default", "dibs.gate.flows"]
+    assert [envelope.routing_key for envelope in sent] == [world.stored(queue) for queue in queues]
+    assert [record.job for record in records.decode(sent[0].body)] == [member.id for member in members[1:]]
+    assert mill.result(job) == ["dead", "done", "done", "done", "done"]
+
+
+def test_a_queue_is_not_drained_while_an_end_is_on_its_way_to_the_log(mill, monkeypatch):
+    member = mill.number.prepare(1)
+    job = mill.total.enqueue([member.output])
+    withheld, submit = [], Producer.submit
+
+    with mill.holding(member) as (consumer, (held,)):
+        with monkeypatch.context() as patch:
+            patch.setattr(Producer, "submit", lambda *arguments: withheld.append(arguments))
+            consumer.settle([(held, Done(b"1", run=a_run()))])
+            until(lambda: withheld)
+        is_drained = are_drained(mill.app.broker.queues(["default"]), ["default"])
+        submit(*withheld[0])
+
+        assert not is_drained
+        assert receive(consumer, 1)[0].message.id == job.id
+
+
+def test_a_process_that_waits_gets_the_end_of_a_fan_out_through_its_reply_queue(mill):
+    ledger = mill.app.broker.ledger
+    ledger.workers()
+    until(lambda: (ledger._replies()._since or math.inf) < now_ms() - 1)
+    job = mill.tree.enqueue(0)
+    ending = ledger.watch(job.id, is_ours=True)
+
+    mill.drain("done", job)
+
+    assert ending.result(TIMEOUT).result == b"11"
+
+
+def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
+    member = mill.app.task(name="large")(lambda text: text[0]).prepare(noise())
+
+    with pytest.raises(MessageTooLarge, match=str(SIZE)):
+        mill.number.enqueue(member.output)
+
+    assert mill.result(mill.number.enqueue(mill.number.prepare(7).output)) == 7
+    assert status(mill.app.broker, member.id) is None
+
+
+def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
+    member = mill.app.task(name="large")(noise).prepare()
+    needy = mill.number.prepare(member.output)
+
+    assert mill.result(mill.finish.enqueue([needy.ended])) == ["dead"]
+    assert "max_message_size" in mill.has("dead", needy).error
+    assert mill.has("done", member).result is None
+
+
+def test_a_fan_out_above_the_servers_limit_is_a_dead_letter(mill):
+    measure = mill.app.task(name="measure")(lambda text: text[0])
+    wide = mill.app.task(name="wide")(lambda: measure.prepare(noise()).output)
+    alone, member = wide.enqueue(), wide.prepare()
+
+    assert mill.result(mill.finish.enqueue([member.ended])) == ["dead"]
+    mill.drain("dead", alone)
+    assert {letter.id for letter in mill.letters() if "MessageTooLarge" in letter.error} == {alone.id, member.id}
+
+
+def test_the_ledger_gets_all_members_of_a_flow_that_exceeds_its_buffer(mill, monkeypatch):
+    monkeypatch.setattr(journal, "MOST_BYTES", 1000)
+    members = [mill.number.prepare(value) for value in range(250)]
+
+    job = mill.total.enqueue([member.output for member in members])
+
+    assert mill.has("pending", job).progress.total == 250
+    assert len(mill.app.broker.ledger.find([member.id for member in members])) == 250
+
+
+def test_a_member_that_an_older_version_replayed_into_its_queue_continues_its_flow(mill):
+    mill.broken = {1}
+    job = mill.total.enqueue([mill.number.prepare(1).output])
+    mill.drain("dead", job)
+    broker, (letter,) = mill.app.broker, mill.letters()
+    mill.broken = set()
+
+    broker._producer().publish(batch_of([wire.without_history(letter.message, now_ms())], broker._names), TIMEOUT)
+    with mill.holding(letter) as (consumer, (held,)):
+        consumer.settle([(held, RetryIn(0, held.message.after_failure("again"), a_run()))])
+
+    assert mill.result(job) == 1
+
+
+def test_without_a_ledger_a_running_worker_finds_the_first_flow(world, monkeypatch):
+    monkeypatch.setattr(gated, "_SEARCH", Backoff(first=0.05, jitter=False))
+    with ExitStack() as stack:
+        worker, producer = (
+            stack.enter_context(closing(Dibs(f"{world.url}?ledger=off", namespace=world.namespace))) for _ in range(2)
+        )
+        world.open().declare(Mill(worker).app.declared())
+        consumer, mill = worker.broker.consume(["default"], limit=1), Mill(producer)
+        searches = []
+        monkeypatch.setattr(gated, "publish_confirmed", counting(gated.publish_confirmed, searches))
+        until(lambda: len(searches) > 1)
+        assert not consumer.uses_gate
+
+        job = mill.total.enqueue([mill.number.prepare(1).output])
+        consumer.settle([(receive(consumer, 1)[0], Done(b"1"))])
+
+        assert receive(consumer, 1)[0].message.id == job.id
+
+
+def counting(function, calls):
+    return lambda *arguments, **options: (calls.append(arguments), function(*arguments, **options))[1]
+
+
+def test_the_documented_permissions_suffice_for_flows(mill, world, rabbit_node):
+    mill.result(mill.number.enqueue(mill.number.prepare(0).output))  # declares everything
+    with ExitStack() as stack:
+
+        def login(*rows):
+            url = stack.enter_context(documented_user(rabbit_node, world, *rows))
+            return Mill(stack.enter_context(closing(Dibs(url, namespace=world.namespace, declare=False))))
+
+        extra = "Worker or operator with limits"
+        producer, worker, operator = login("Producer"), login("Worker", extra), login("Operator", extra)
+        member = producer.number.prepare(1)
+        job = producer.total.enqueue([member.output])
+        consumer = worker.app.broker.consume(["default"], limit=1)
+
+        consumer.settle([(receive(consumer, 1)[0], Dead("failed", "no"))])
+        mill.has("dead", job)
+        assert operator.app.broker.flows.links(job.id).cause.id == member.id
+        operator.replay(1)
+        consumer.settle([(receive(consumer, 1)[0], Dead("failed", "no"))])
+        until(operator.letters)
+        assert operator.app.broker.drop("default", EVERY) == 1
+
+        mill.has("cancelled", job)
+
+
+def test_a_move_leaves_the_dead_letters_that_a_flow_waits_for(mill):
+    mill.broken = {1, 2}
+    awaited, over = mill.number.prepare(1), mill.number.prepare(2)
+    mill.drain("dead", mill.total.enqueue([awaited.output]))
+    mill.result(mill.finish.enqueue([over.ended]))
+
+    with closing(mill.app.broker.source()) as source:
+        source.begin()
+        flaws = {piece.id: piece.flaw for pieces in source.take(["default"], "dead") for piece in pieces}
+
+    assert flaws[over.id] is None
+    assert "Replay or drop it" in flaws[awaited.id]
