@@ -153,6 +153,11 @@ def test_a_job_or_a_call_in_place_of_an_output_is_explained(app, echo):
             total.enqueue([echo.prepare(1)], more)
 
 
+def test_a_call_in_place_of_an_output_is_explained_without_an_annotation_too(echo):
+    with pytest.warns(UserWarning, match=r"write task.prepare\(...\).output"):
+        echo.prepare([echo.prepare(1)])
+
+
 def test_after_takes_calls_and_their_ends_and_adds_up(app, echo):
     first, second, third = (echo.prepare(number) for number in range(3))
 

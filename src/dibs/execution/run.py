@@ -26,7 +26,6 @@ from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
-    Bury,
     Cancelled,
     Dead,
     Done,
@@ -236,7 +235,9 @@ class Call(msgspec.Struct, frozen=True):
         token = RUNNING.set(CurrentJob(self.message, watch, self.policy))
         try:
             return self._done(watch, self._prepare_children(result), run)
-        except (Exception, Retry, Bury) as error:  # noqa: BLE001 -- as if the task had enqueued the calls
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 -- as if the task had enqueued the calls
             failure = error
         finally:
             RUNNING.reset(token)

@@ -29,6 +29,7 @@ _RECORDS = (shapes.StructType, shapes.DataclassType, shapes.TypedDictType, shape
 _MOST_PATHS = 5
 
 _ANNOTATE = "Annotate each such value with its exact type, as in `when: datetime` or `amounts: dict[int, Decimal]`."
+_OUTPUT = "To pass the result of a prepared call, write task.prepare(...).output."
 _CONVERT = "Convert the value to the annotated type, or change the annotation."
 _DECLARE = "Declare the data as fields of the annotated class, or do not pass it."
 _ZONE = "If the task needs the zone, pass its name too; otherwise pass the time in UTC."
@@ -189,7 +190,7 @@ def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -
     is_base64 = isinstance(sent, bytes | bytearray | memoryview) and arriving is str
     change = f"a {role} of type {kind.__name__} will arrive as {arriving.__name__}{' in base64' * is_base64}"
     if _is_open(shape):
-        return change, _ANNOTATE
+        return change, _OUTPUT if (kind.__module__, kind.__name__) == ("dibs.job", "Prepared") else _ANNOTATE
     if isinstance(sent, str) and isinstance(received, bytes | bytearray):
         return f"a {role} of type {kind.__name__} will be decoded as base64", _CONVERT
     if kind is not arriving and (sent is None or received is None):
