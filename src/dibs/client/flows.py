@@ -35,7 +35,9 @@ class Batch:
         self._flows = _divide(members)
         for flow, own in self._flows.items():
             _check(own, flow)
-        self._plain = [call for call in calls if not _is_among(call, members)]
+        for call in calls:
+            _check_same(call, members.get(call.id, call))
+        self._plain = [call for call in calls if call.id not in members]
 
     @property
     def members(self) -> list[_Call]:
@@ -88,23 +90,26 @@ def _collect(calls: Iterable[_Call]) -> dict[str, _Call]:
     pending = [(call, False) for call in calls][::-1]
     while pending:
         call, has_its_inputs = pending.pop()
+        job, inputs = call.message.id, call._inputs  # noqa: SLF001
         if has_its_inputs:
-            ordered[call.id] = call
-        elif not _is_among(call, seen):
-            seen[call.id] = call
+            ordered[job] = call
+        elif job in seen:
+            _check_same(call, seen[job])
+        elif inputs:
+            seen[job] = call
             pending.append((call, True))
-            pending += [(each, False) for each in reversed(call._inputs)]  # noqa: SLF001
+            pending += [(each, False) for each in reversed(inputs)]
+        else:
+            seen[job] = ordered[job] = call
     return ordered
 
 
-def _is_among(call: _Call, others: dict[str, _Call]) -> bool:
-    other = others.get(call.id)
-    if other is not None and other is not call and other.message != call.message:
+def _check_same(call: _Call, other: _Call) -> None:
+    if other is not call and other.message != call.message:
         raise BadOption(
             f"Two different calls of a flow have the id {call.id!r}. Give each its own id=, or prepare the call once "
             "and use it in both places."
         )
-    return other is not None
 
 
 def _divide(members: dict[str, _Call]) -> dict[str, list[_Call]]:
@@ -119,7 +124,7 @@ def _divide(members: dict[str, _Call]) -> dict[str, list[_Call]]:
 
     for job, call in members.items():
         for each in call._inputs:  # noqa: SLF001
-            later[last(each.id)] = job
+            later[last(each.message.id)] = job
     flows: dict[str, list[_Call]] = {}
     for job, call in members.items():
         flows.setdefault(last(job), []).append(call)

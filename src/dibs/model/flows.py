@@ -130,7 +130,7 @@ def membership_of(headers: Mapping[str, object]) -> Membership | None:
 
 def with_membership(message: Message, flow: str, version: int) -> Message:
     """Return the message with the header and the tag of a flow. Its unique key is marked as a member's."""
-    tags = {**message.tags, FLOW: flow}
+    tags = {**message.tags, FLOW: flow} if TAGS in message.headers else {FLOW: flow}
     message = replace(message, headers={**message.headers, FLOW: f"{version}/{flow}", TAGS: tags})
     keys = read_keys(message.headers)
     return message if keys is None else with_keys(message, keys)

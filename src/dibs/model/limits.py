@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from dibs.errors import BadOption, MessageTooLarge
-from dibs.model.headers import TAGS
+from dibs.model.headers import FLOW, TAGS
 from dibs.model.message import Message
 
 T = TypeVar("T")
@@ -23,6 +23,8 @@ HEADER_BYTES = 64 * 1024
 HEADER_DEPTH = 64
 #: A name in an AMQP table has one byte for its length.
 _NAME_BYTES = 255
+#: These headers have smaller limits of their own.
+_SMALL = ({TAGS}, {TAGS, FLOW})
 
 
 def check_batch(items: Iterable[T], what: str) -> list[T]:
@@ -36,8 +38,8 @@ def check_batch(items: Iterable[T], what: str) -> list[T]:
 
 def check_headers(message: Message) -> None:
     """Raise `MessageTooLarge` if the headers are too large or nested too deeply."""
-    if message.headers.keys() == {TAGS} and not message.properties:
-        return  # tags have smaller limits of their own
+    if message.headers.keys() in _SMALL and not message.properties:
+        return
     size = sum(1 + _text_bytes(value) for value in message.properties.values())
     for name, header in message.headers.items():
         size += 1 + _text_bytes(name)
