@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.run import Call, overtime_text
-from dibs.outcome import Cancelled, Dead, Done, JobTimeout, Outcome
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, JobTimeout, Outcome
 from dibs.system.forks import at_fork
 from dibs.system.loops import watching
 from dibs.worker.executor.executor import Executor, end_with
@@ -145,7 +145,7 @@ class _Loop:
             outcome = await self._on_thread(
                 lambda: context.run(self._executor.call, start.number, begun, self._interrupter)
             )
-        if not isinstance(outcome, Done) and self._serving is not None and self._serving.cancelling():
+        if not isinstance(outcome, Done | FannedOut) and self._serving is not None and self._serving.cancelling():
             end_with(RuntimeError(_ALL_CANCELLED))  # unlike a failure, a crash costs the other jobs no attempt
         self._line.finish(start.number, outcome)
 
