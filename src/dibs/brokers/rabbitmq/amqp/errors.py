@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 
 from pika import exceptions
@@ -12,6 +13,8 @@ from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMism
 ACCESS_REFUSED, NOT_FOUND, LOCKED, PRECONDITION_FAILED, NOT_IMPLEMENTED, INTERNAL_ERROR = 403, 404, 405, 406, 540, 541
 
 _NEEDS = 'The manual counts what dibs needs under "Hosted servers".'
+#: pika takes its texts from the C library, which has none for these numbers on Windows.
+_CAUSES = {errno.ECONNREFUSED: "Connection refused", errno.ETIMEDOUT: "Connection timed out"}
 
 
 def code_of(error: BaseException | None) -> int:
@@ -82,8 +85,8 @@ def from_login(error: BaseException, location: str) -> BrokerError:
         return BrokerUnavailable(f"{location} {advice}")
     inner = re.findall(r"last exception - (.*?); first exception", text)
     said = inner[-1] if inner else text
-    if system := re.search(r"\(-?\d+, ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
-        said = system[1]
+    if system := re.search(r"\((-?\d+), ['\"](.*?)['\"]\)", said):  # an OSError: its own words are enough
+        said = _CAUSES.get(int(system[1]), system[2])
     elif "timeout" in said.lower():
         said = "timed out"
     return BrokerUnavailable(f"{location} can't be reached: {said}. Check the URL and that the server is running.")
