@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Literal
 
 import msgspec
 
-from dibs.model.flows import FIRST_VERSION, Membership, inputs_of, membership_of
+from dibs.model.flows import FIRST_VERSION, FLOW, Membership, inputs_of, membership_of
 from dibs.model.message import Message
 
 End = Literal["done", "dead", "cancelled"]
@@ -49,6 +50,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
 
 _RECORDS = msgspec.msgpack.Decoder(list[Record])
 _CALL = msgspec.msgpack.Decoder(Message)
+_input_fields = attrgetter("job", "must_succeed", "needs_result")
 
 
 def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) -> list[Record]:
@@ -61,8 +63,13 @@ def enqueued(messages: Iterable[Message], at: int, *, with_calls: bool = False) 
         at: the present time, in ms since 1970.
         with_calls: the records carry the messages, because the broker stores them nowhere else. See `read_call`.
     """
-    found = ((message, membership_of(message.headers)) for message in messages)
-    return [_open(message, member, at, with_calls) for message, member in found if member is not None]
+    found, header, member = [], None, None
+    for message in messages:
+        if message.headers.get(FLOW) != header:  # most members have the same
+            header, member = message.headers.get(FLOW), membership_of(message.headers)
+        if member is not None:
+            found.append(_open(message, member, at, with_calls))
+    return found
 
 
 def fanned_out(message: Message, children: Iterable[Message], at: int, *, with_calls: bool = False) -> Record:
@@ -113,7 +120,7 @@ def _member(message: Message) -> Membership:
 
 
 def _open(message: Message, member: Membership, at: int, with_calls: bool) -> Record:
-    inputs = tuple((each.job, each.must_succeed, each.needs_result) for each in inputs_of(message))
+    inputs = tuple(map(_input_fields, inputs_of(message)))
     call = msgspec.msgpack.encode(message) if with_calls else None
     state: Literal["pending", "ready"] = "pending" if inputs else "ready"
     return Record(

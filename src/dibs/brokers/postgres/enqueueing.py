@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import repeat
+from itertools import groupby, repeat
 from operator import attrgetter
 from typing import Any
 
@@ -21,7 +21,7 @@ from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
 from dibs.brokers.tables.queries import PARKED, STALLED
 from dibs.errors import MessageTooLarge, UsageError
-from dibs.model.message import new_id, now_ms
+from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
 ENQUEUE = "SELECT dibs_enqueue_1(?)"
@@ -92,12 +92,7 @@ def encode(
         batch = _to_batch([_values(_parked(row) if row.id in gated else row) for row in new])
         batch.gated = [index for index, row in enumerate(new) if row.id in gated]
         batch.bodies = [(each.id, each.body) for each in jobs.messages if rows.is_apart(each)]
-        batch.tags = [
-            (each.id, name, text.encode())
-            for each in jobs.messages
-            if each.headers
-            for name, text in visible_tags(each).items()
-        ]
+        batch.tags = _tag_values(jobs.messages)
         if jobs.members:
             from dibs.brokers.postgres import new_flows  # noqa: PLC0415 -- most programs have no flows
 
@@ -147,6 +142,15 @@ def batches(jobs: Sequence[_Job]) -> Iterator[str]:
     del text
     yield from batches(jobs[: len(jobs) // 2])
     yield from batches(jobs[len(jobs) // 2 :])
+
+
+def _tag_values(messages: Iterable[Message]) -> list[tuple[str, str, bytes]]:
+    values = []
+    for _, alike in groupby(messages, attrgetter("headers", "is_private")):  # as the members of a flow are
+        first, *others = alike
+        if own := first.headers and [(name, text.encode()) for name, text in visible_tags(first).items()]:
+            values += [(each.id, *tag) for each in (first, *others) for tag in own]
+    return values
 
 
 def _parked(row: rows.JobRow) -> rows.JobRow:

@@ -45,42 +45,49 @@ CREATE TABLE dibs_inputs (
 CREATE INDEX dibs_inputs_of ON dibs_inputs (input);
 
 -- Stores the steps of new flows, and returns the places of their rows. If some ids have a step, it returns those and
--- stores none. A step is an array of the columns in the order of brokers/flows/rules.py. None of its inputs has ended.
+-- stores none. new_flows.py has the format. No input of a new step has ended.
 CREATE FUNCTION dibs_add_steps_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     ids text[];
 BEGIN
-    WITH made AS (
+    WITH alike AS MATERIALIZED (
+        SELECT one->>0 AS flow, (one->1)::bigint AS version, one->>2 AS state, one->>3 AS task, one->>4 AS queue,
+               (one->5)::bigint AS changed, (one->6)::integer AS waits, (one->7)::integer AS inputs, one->8 AS jobs
+        FROM jsonb_array_elements(steps) AS one),
+    made AS (
         INSERT INTO dibs_steps (
             job, flow, version, state, task, queue, changed, waits, inputs, awaited, dead, cancelled, needed_dead,
             needed_cancelled, detail)
-        SELECT step->>0, step->>1, (step->2)::bigint, step->>3, step->>4, step->>5, (step->6)::bigint,
-               (step->7)::integer, (step->8)::integer, (step->9)::integer, 0, 0, 0, 0, ''
-        FROM jsonb_array_elements(steps) AS step ON CONFLICT (job) DO NOTHING RETURNING job, ctid)
+        SELECT id, flow, version, state, task, queue, changed, waits, inputs, inputs, 0, 0, 0, 0, ''
+        FROM alike, jsonb_array_elements_text(jobs) AS id
+        ORDER BY id COLLATE "C"  -- transactions that meet ids in the same order cannot deadlock
+        ON CONFLICT (job) DO NOTHING RETURNING job, ctid)
     SELECT array_agg(job), array_agg(ctid) INTO ids, places FROM made;
-    IF coalesce(cardinality(ids), 0) < jsonb_array_length(steps) THEN
+    IF coalesce(cardinality(ids), 0) < (SELECT sum(jsonb_array_length(one->8)) FROM jsonb_array_elements(steps) AS one)
+    THEN
         DELETE FROM dibs_steps WHERE ctid = ANY (places);
-        taken := ARRAY(SELECT step->>0 FROM jsonb_array_elements(steps) AS step EXCEPT SELECT unnest(ids));
+        taken := ARRAY(
+            SELECT jsonb_array_elements_text(one->8) FROM jsonb_array_elements(steps) AS one EXCEPT SELECT unnest(ids));
     END IF;
 END $$;
 
 -- The same at a stricter level than READ COMMITTED, where a step that is newer than the snapshot causes an error.
 CREATE FUNCTION dibs_add_steps_in_snapshot_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql AS $$
 DECLARE
-    step jsonb;
+    id text;
 BEGIN
     SELECT * INTO places, taken FROM dibs_add_steps_1(steps);
 EXCEPTION WHEN serialization_failure THEN
-    FOR step IN SELECT jsonb_array_elements(steps) LOOP
+    FOR id IN SELECT jsonb_array_elements_text(one->8) FROM jsonb_array_elements(steps) AS one LOOP
         BEGIN
             INSERT INTO dibs_steps (
                 job, flow, version, state, task, queue, changed, waits, inputs, awaited, dead, cancelled, needed_dead,
                 needed_cancelled, detail)
-            VALUES (step->>0, '', 0, '', '', '', 0, 0, 0, 0, 0, 0, 0, 0, '');
+            VALUES (id, '', 0, '', '', '', 0, 0, 0, 0, 0, 0, 0, 0, '');
             RAISE raise_exception;  -- rolls the insert back
         EXCEPTION
-            WHEN unique_violation THEN taken := taken || (step->>0);
+            WHEN unique_violation THEN taken := taken || id;
             WHEN raise_exception THEN NULL;
         END;
     END LOOP;
@@ -108,9 +115,13 @@ BEGIN
         DELETE FROM dibs_steps WHERE ctid = ANY (places);
         RETURN taken;
     END IF;
+    WITH alike AS MATERIALIZED (
+        SELECT one->>0 AS job, (one->1)::smallint AS must_succeed, (one->2)::smallint AS needs_result,
+               (one->3)::integer AS first, one->4 AS inputs
+        FROM jsonb_array_elements(new->'inputs') AS one)
     INSERT INTO dibs_inputs (job, place, input, must_succeed, needs_result)
-    SELECT edge->>0, (edge->1)::integer, edge->>2, (edge->3)::smallint, (edge->4)::smallint
-    FROM jsonb_array_elements(new->'inputs') AS edge;
+    SELECT job, first + number - 1, input, must_succeed, needs_result
+    FROM alike, jsonb_array_elements_text(inputs) WITH ORDINALITY AS edge (input, number);
     -- The row exists only if an earlier flow had this id, and a part of it is not pruned yet.
     INSERT INTO dibs_flows AS known (flow, namespace, steps, unfinished, pending, stalled, changed)
     SELECT one->>0, one->>1, (one->2)::bigint, (one->3)::bigint, (one->4)::bigint, 0, (one->6)::bigint
