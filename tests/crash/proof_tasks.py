@@ -3,7 +3,7 @@
 import time
 
 from dibs.tools.chaos.gated_tasks import _PER_KEY
-from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, _recorded, plain_app
+from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, recorded, plain_app
 
 app = plain_app
 RELEASE = EVENTS.directory.parent / "release"
@@ -11,6 +11,6 @@ RELEASE = EVENTS.directory.parent / "release"
 
 @app.task(name="hold", queue=PLAIN, limit=_PER_KEY)
 def hold(key: int) -> None:
-    with _recorded():
+    with recorded():
         while not RELEASE.exists():
             time.sleep(PULSE)

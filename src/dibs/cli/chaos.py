@@ -42,6 +42,13 @@ unique jobs and limits:
   to show that this check then fails. Faults are skipped while the workers
   recover from earlier ones.
 
+flows:
+  With --flows, each job is the last one of a random flow, with results,
+  fan-outs, retries and failures. The test also replays and drops dead letters,
+  and cancels jobs. The tasks' own records must show that no job starts before
+  its inputs have ended, that each has the right arguments, and that every flow
+  ends. The faults are those of --limits.
+
 requirements:
   The test needs Linux, and refuses to start if its queues have consumers.
   After a crash, RabbitMQ can hold a delayed job back for three minutes, so
@@ -71,10 +78,12 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         "--patience", type=float, default=240.0, metavar="SECONDS",
         help="count unfinished jobs as lost after this long without progress (default: 240)",
     )  # fmt: skip
-    parser.add_argument(
+    checks = parser.add_mutually_exclusive_group()
+    checks.add_argument(
         "--limits", nargs="?", const="enforced", choices=("enforced", "unenforced"),
         help="check unique jobs and limits instead of schedules (without a value: enforced)",
     )  # fmt: skip
+    checks.add_argument("--flows", action="store_true", help="check flows instead of schedules")
     parser.add_argument(
         "--kill-broker",
         metavar="COMMAND",
@@ -104,6 +113,7 @@ def run(options: argparse.Namespace) -> int:
         seconds=options.seconds,
         hits_broker=options.kill_broker is not None,
         limits=options.limits,
+        has_flows=options.flows,
     )
     return run_chaos(
         ChaosOptions(

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from dibs.tools.chaos.flow_plan import flow_of
 from dibs.tools.harness.event_log import Event
 
 
@@ -23,6 +24,7 @@ class RecordedRun(msgspec.Struct, frozen=True):
     is_full: bool = False
     #: When it last recorded that it was still running.
     pulse: float | None = None
+    id: str = ""
 
 
 class Account:
@@ -47,6 +49,10 @@ class Account:
         #: Each job's runs, in order of time.
         self.runs: dict[str, list[RecordedRun]] = {}
         self.done: set[str] = set()
+        #: The inputs that each run of a flow's job received, by the run's id.
+        self.given: dict[str, str] = {}
+        #: When the operator first saw each dead letter, and first replayed, dropped or cancelled each job.
+        self.acted: dict[str, dict[str, float]] = {"letter": {}, "replay": {}, "drop": {}, "cancel": {}}
         #: The workers with an executor that has started, and the process ids of all executors that have started.
         self.ready: set[int] = set()
         self.came_up: set[int] = set()
@@ -67,6 +73,10 @@ class Account:
             elif event.kind == "free":
                 self.free[event.job] = max(event.at, self.free.get(event.job, 0.0))
                 self.progress += 1
+            elif event.kind == "given":
+                self.given[event.run] = event.detail
+            elif event.kind in self.acted and event.job.startswith(self._prefix):
+                self.acted[event.kind].setdefault(event.job, event.at)
             elif event.job.startswith(self._prefix):
                 self._add(event)
 
@@ -86,7 +96,7 @@ class Account:
             case "refused":
                 self.refused.add(event.job)
             case "start":
-                self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at)
+                self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at, id=event.run)
                 self._put(self._open[event.run])
             case "pulse":
                 self.runs[event.job].remove(self._open[event.run])
@@ -118,7 +128,7 @@ class Account:
 
     def in_doubt(self, dead: Collection[str]) -> set[str]:
         """Return the jobs that are or may be stored, although their producer got no confirmation."""
-        seen = {job for job in (*self.runs, *dead) if job.startswith(self._prefix)}
+        seen = {flow_of(job) for job in (*self.runs, *dead) if job.startswith(self._prefix)}
         return self.uncertain | (seen - self.told.keys() - self.called.keys() - self.refused)
 
     def cuts(self, job: str) -> int:

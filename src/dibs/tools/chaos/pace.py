@@ -1,6 +1,6 @@
-"""Skips faults of `dibs chaos --limits` that would outpace restarts and takeovers.
+"""Skips faults of `dibs chaos --limits` and `--flows` that would outpace restarts and takeovers.
 
-Otherwise a slow machine runs nearly all limited jobs after the last fault, which proves little.
+Otherwise a slow machine runs nearly all gated jobs after the last fault, which proves little.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dibs.tools.chaos.plan import PlannedJob, order_id
 
 #: The workers that must be up, so that several still compete for the keys after a kill.
 _WORKERS = 3
-#: Every `_FAULTS` faults require `_JOBS` completed limited jobs. With two faults in a row, some kills hit a takeover.
+#: Every `_FAULTS` faults require `_JOBS` completed gated jobs. With two faults in a row, some kills hit a takeover.
 _FAULTS, _JOBS = 2, 10
 
 
@@ -23,12 +23,13 @@ class FaultThrottle:
     def __init__(self, account: Account, orders: Mapping[str, PlannedJob]) -> None:
         self._account = account
         self._orders = orders
-        #: The number of completed limited jobs at each of the last faults.
+        #: The number of completed gated jobs at each of the last faults.
         self._done: deque[int] = deque(maxlen=_FAULTS)
 
     def admit(self, ready_workers: int) -> bool:
         """Return True if a fault may be injected now, and count it if so."""
-        done = sum(self._orders[order_id(job)].key is not None for job in self._account.done)
+        orders = (self._orders[order_id(job)] for job in self._account.done)
+        done = sum(order.key is not None or bool(order.flow) for order in orders)
         if self._done and (ready_workers < _WORKERS or (len(self._done) == _FAULTS and done < self._done[0] + _JOBS)):
             return False
         self._done.append(done)

@@ -13,6 +13,7 @@ from typing import Literal, TypeVar
 import msgspec
 
 from dibs.errors import BadOption
+from dibs.tools.chaos.flow_plan import Step, make_flow
 
 PRODUCERS = 3
 #: With `--limits`: the number of keys, and how many jobs of each may run at a time.
@@ -25,7 +26,7 @@ K = TypeVar("K", bound=str)
 Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison"]
 #: The kinds of fault. `session` kills a supervisor and its executors at once. `stop` sends SIGTERM to a supervisor.
 #: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `owner`
-#: kills the supervisor that coordinates unique and limited jobs on RabbitMQ.
+#: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
 
 #: How many of 400 jobs are of each kind.
@@ -36,8 +37,8 @@ _JOBS: dict[Kind, int] = {
 _FAULTS: dict[FaultKind, int] = {
     "executor": 5, "supervisor": 2, "session": 1, "producer": 1, "freeze": 1, "stop": 1, "everybody": 1,
 }  # fmt: skip
-#: With `--limits`, these are added.
-_LIMIT_FAULTS: dict[FaultKind, int] = {"owner": 3}
+#: With `--limits` or `--flows`, these are added.
+_GATE_FAULTS: dict[FaultKind, int] = {"owner": 3}
 #: The minimum and maximum duration of a job, in seconds.
 _LENGTHS: dict[Kind, tuple[float, float]] = {"medium": (0.01, 0.08), "long": (1.0, 3.0), "async": (0.01, 0.08)}
 #: The ways in which a job can kill its executor.
@@ -68,6 +69,8 @@ class PlannedJob(msgspec.Struct, frozen=True):
     #: Its key of the limit, and its unique key.
     key: int | None = None
     unique_key: int | None = None
+    #: The flow whose last job it is.
+    flow: tuple[Step, ...] = ()
 
 
 class PlannedBatch(msgspec.Struct, frozen=True):
@@ -107,6 +110,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     hits_broker: bool = False
     #: Whether jobs have keys. With "unenforced" only the check knows them, so it must fail.
     limits: Literal["enforced", "unenforced"] | None = None
+    #: Whether each job is the last one of a random flow.
+    has_flows: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.jobs <= 10_000_000:
@@ -114,12 +119,19 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         if not 5 <= self.seconds <= 86400:
             raise BadOption(f"--seconds {self.seconds:g}: must be from 5 to 86400.")
 
+    @property
+    def uses_gate(self) -> bool:
+        """Whether the jobs pass RabbitMQ's gate, whose owner is then killed too."""
+        return self.has_flows or self.limits is not None
+
     def handovers(self, producer: int) -> list[PlannedBatch]:
         """Return the batches that a producer enqueues, in order of time. Producers are numbered from 1."""
         dice = random.Random(f"{self.seed} producer {producer}")
         count = self.jobs // PRODUCERS + (producer <= self.jobs % PRODUCERS)
         kinds = _deal(dice, _JOBS)
         orders = [_order(dice, next(kinds)) for _ in range(count)]
+        if self.has_flows:
+            orders = [PlannedJob("quick", 0.0, "", None, flow=make_flow(dice)) for _ in orders]
         if self.limits:
             orders = [_with_key(dice, order, index * KEYS // count) for index, order in enumerate(orders)]
         batches: list[tuple[PlannedJob, ...]] = []
@@ -147,7 +159,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def faults(self) -> list[Fault]:
         """Return the faults in order of time, about one per second."""
         dice = random.Random(f"{self.seed} faults")
-        kinds = _deal(dice, _FAULTS | _LIMIT_FAULTS if self.limits else _FAULTS)
+        kinds = _deal(dice, _FAULTS | _GATE_FAULTS if self.uses_gate else _FAULTS)
         faults = [_fault(dice, at, next(kinds)) for at in _spread(dice, self.seconds, 1.0, 1.0)]
         if self.hits_broker:
             faults += [_fault(dice, at, "broker") for at in _spread(dice, self.seconds, BROKER_EVERY, 0.5)]

@@ -55,8 +55,8 @@ class UnexpectedExit(msgspec.Struct, frozen=True):
 class Processes:
     """Keeps a process running in every post. The caller must call `kill_all` at the end."""
 
-    def __init__(self, directory: Path, evidence: Path, url: str, *, has_limits: bool = False) -> None:
-        self._module = "dibs.tools.chaos.gated_tasks" if has_limits else "dibs.tools.chaos.tasks"
+    def __init__(self, directory: Path, evidence: Path, url: str, *, module: str = "tasks") -> None:
+        self._module = f"dibs.tools.chaos.{module}"
         self._directory = directory
         self._evidence = evidence
         self._url = url

@@ -14,6 +14,7 @@ import time
 import msgspec
 
 from dibs.errors import BrokerError, HandoverUncertain
+from dibs.tools.chaos.flow_tasks import prepare_flow
 from dibs.tools.chaos.gated_tasks import gated_call_of
 from dibs.tools.chaos.plan import Plan, PlannedBatch, job_id
 from dibs.tools.chaos.tasks import EVENTS, app, call_of
@@ -60,16 +61,15 @@ def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
     calls = []
     ids = [job_id(brief.run, EVENTS.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
+        if order.flow:
+            calls.append(prepare_flow(name, order.flow))
+            continue
         task, args = gated_call_of(order) if brief.plan.limits == "enforced" else call_of(order)
         if order.unique_key is not None:
             EVENTS.write("call", name)  # its run may start before `enqueue` returns
-        calls.append((task.using(id=name, delay=order.delay), args))
+        calls.append(task.using(id=name, delay=order.delay).prepare(*args))
     try:
-        if len(calls) == 1:
-            task, args = calls[0]
-            task.enqueue(*args)
-        else:
-            app.enqueue_many([task.prepare(*args) for task, args in calls])
+        app.enqueue_many(calls)
     except HandoverUncertain as error:
         _log.warning("in doubt: %s", error)
         EVENTS.write("uncertain", *error.ids)

@@ -23,6 +23,8 @@ from dibs.outcome import DeadLetter
 from dibs.text.commands import command
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import FaultInjector
+from dibs.tools.chaos.flow_operator import Operator
+from dibs.tools.chaos.flows import FlowCheck
 from dibs.tools.chaos.gated_tasks import gated_call_of
 from dibs.tools.chaos.interruption import Aborted, Interruption
 from dibs.tools.chaos.limits import LimitCheck
@@ -104,8 +106,9 @@ def run_chaos(options: ChaosOptions) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        fleet = Processes(directory, evidence, url, has_limits=options.plan.limits is not None)
-        trial = _Trial(options, directory, fleet, Evidence(evidence), interruption)
+        module = "flow_tasks" if options.plan.has_flows else "gated_tasks" if options.plan.limits else "tasks"
+        fleet = Processes(directory, evidence, url, module=module)
+        trial = _Trial(options, directory, fleet, evidence, interruption)
         stack.callback(trial.leave)
         return trial.run()
 
@@ -114,13 +117,14 @@ class _Trial:
     """One run."""
 
     def __init__(
-        self, options: ChaosOptions, directory: Path, fleet: Processes, evidence: Evidence, interruption: Interruption
+        self, options: ChaosOptions, directory: Path, fleet: Processes, evidence: Path, interruption: Interruption
     ) -> None:
         self._options = options
         self._plan = options.plan
         self._directory = directory
         self._fleet = fleet
-        self._evidence = evidence
+        self._evidence = Evidence(evidence)
+        self._operator = Operator(evidence)
         self._interruption = interruption
         self._screen = Screen(sys.stderr if options.is_json else sys.stdout)
         self._server = Server(options.kill_broker, options.start_broker, directory / "broker.log")
@@ -166,6 +170,7 @@ class _Trial:
                 stack.callback(shutil.rmtree, self._directory, ignore_errors=True)
             stack.callback(app.close)
             stack.callback(self._ticks.close)
+            stack.callback(self._operator.stop)
             stack.callback(self._server.mend)
             stack.callback(self._fleet.kill_all)
 
@@ -184,8 +189,9 @@ class _Trial:
             )
         self._name = broker.capabilities.server
         self._purge()  # leftovers of an interrupted run
+        kind = "flows" if plan.has_flows else "jobs"
         self._screen.line(
-            ("dibs chaos: ", "1"), f"{plan.jobs} jobs, faults for {plan.seconds:g} s, --seed {plan.seed}"
+            ("dibs chaos: ", "1"), f"{plan.jobs} {kind}, faults for {plan.seconds:g} s, --seed {plan.seed}"
         )
         self._say(f"{broker.capabilities.server}, {broker.location}")
         self._say(f"{PRODUCERS} producers, {len(WORKERS)} workers; evidence and logs in {self._directory}")
@@ -208,7 +214,7 @@ class _Trial:
         If RabbitMQ is killed within two seconds of creating a queue, it can lose the queue and its confirmed
         messages. This was measured; the cause is probably rabbitmq/ra#443.
         """
-        if self._plan.limits is None and not self._ticks.start(self._plan):
+        if not self._plan.uses_gate and not self._ticks.start(self._plan):
             self._say("Schedules are not checked: this login lacks the permissions for them.")
         for order in (
             PlannedJob("quick", 0.0, "", None),
@@ -225,12 +231,15 @@ class _Trial:
                 raise BrokerError(f"The workers ran no job within {_START_TIMEOUT:.0f} s: {said}")
         self._begin = time.monotonic()
         self._fleet.start_producers(Brief(self._plan, self._run, self._begin))
+        if self._plan.has_flows:
+            self._operator.start()
 
     def _make_faults(self) -> None:
         pace = FaultThrottle(self._account, self._orders)
         for fault in self._plan.faults():
             self._look_until(self._begin + fault.at)
-            if not self._plan.limits or fault.kind == "broker" or pace.admit(self._fleet.count_ready(self._account)):
+            is_paced = self._plan.uses_gate and fault.kind != "broker"
+            if not is_paced or pace.admit(self._fleet.count_ready(self._account)):
                 self._injector.strike(fault)
         self._look_until(self._begin + self._plan.seconds)
 
@@ -251,7 +260,7 @@ class _Trial:
             self._say("Stopping all processes.")
             self._fleet.end()
             self._server.mend()
-            if not self._plan.limits:  # without a worker, RabbitMQ's count of limited jobs is an estimate
+            if not self._plan.uses_gate:  # without a worker, RabbitMQ's count of gated jobs is an estimate
                 self._count()
             if not (is_drained and self._left) or app.broker.capabilities.counts_held:
                 return
@@ -277,6 +286,8 @@ class _Trial:
             self._count()
         if self._left != 0 or not self._has_all_ticks or self._account.open_for(self._dead):
             return False
+        if self._plan.has_flows:
+            return not (self._dead or FlowCheck(self._account, self._orders).unfinished)
         if self._plan.limits is None:
             return True
         check = LimitCheck(self._account, self._orders, self._injector.strikes, self._server.outages)
@@ -284,6 +295,7 @@ class _Trial:
 
     def _close(self, *, is_whole: bool) -> int:
         """Clean up and report, after all processes have ended."""
+        self._operator.stop()
         deadline = time.monotonic() + (_COUNT_TIMEOUT if is_whole else 0.0)
         while self._left != 0 and time.monotonic() < deadline:  # a server's count may lag behind
             time.sleep(_LOOK_EVERY)
@@ -401,6 +413,7 @@ class _Trial:
             jobs=report.jobs,
             seconds=f"{report.seconds:g}",
             limits=self._plan.limits,
+            flows=self._plan.has_flows,
             url=self._options.url,
         )
         screen.line(f"To repeat this run: {again}")

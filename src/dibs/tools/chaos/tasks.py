@@ -59,7 +59,7 @@ def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
 @_task()
 def work(seconds: float) -> None:
     """Sleep for `seconds`."""
-    with _recorded() as run:
+    with recorded() as run:
         for pause in _pulses(seconds, run):
             time.sleep(pause)
 
@@ -67,7 +67,7 @@ def work(seconds: float) -> None:
 @app.task(queue=ASYNC, backoff=SOON)
 async def awork(seconds: float) -> None:
     """Sleep for `seconds` without blocking the event loop."""
-    with _recorded() as run:
+    with recorded() as run:
         for pause in _pulses(seconds, run):
             await asyncio.sleep(pause)
 
@@ -75,7 +75,7 @@ async def awork(seconds: float) -> None:
 @_task()
 def flaky(how: str) -> None:
     """Fail on the first run, with an exception or by requesting a retry."""
-    with _recorded():
+    with recorded():
         if current_job().attempt == 1:
             if how == "retry":
                 raise Retry(delay=0.1)
@@ -85,25 +85,21 @@ def flaky(how: str) -> None:
 @_task(retries=1)
 def hopeless() -> None:
     """Fail on every run."""
-    with _recorded():
+    with recorded():
         raise ValueError("Every run of this job fails.")
 
 
 @_task()
 def killer(how: str) -> None:
     """Kill the executor, once."""
-    with _recorded():
-        try:
-            (EVENTS.directory.parent / f"killed-{current_job().id}").mkdir()
-        except FileExistsError:
-            return
-        _die(how)
+    with recorded():
+        die_once(how)
 
 
 @_task()
 def poison(how: str) -> None:
     """Kill the executor on every run."""
-    with _recorded():
+    with recorded():
         _die(how)
 
 
@@ -125,7 +121,7 @@ def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
 
 
 @contextmanager
-def _recorded() -> Iterator[str]:
+def recorded() -> Iterator[str]:
     """Record a run's start and end, and yield its id. A killed run has no end."""
     job, run = current_job().id, new_id()
     EVENTS.write("start", job, run=run)
@@ -144,6 +140,15 @@ def _pulses(seconds: float, run: str) -> Iterator[float]:
         yield PULSE
         EVENTS.write("pulse", current_job().id, run=run)
     yield max(0.0, left)
+
+
+def die_once(how: str) -> None:
+    """Kill the executor, unless an earlier run of this job did."""
+    try:
+        (EVENTS.directory.parent / f"killed-{current_job().id}").mkdir()
+    except FileExistsError:
+        return
+    _die(how)
 
 
 def _die(how: str) -> None:

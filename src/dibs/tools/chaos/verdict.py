@@ -9,6 +9,8 @@ import msgspec
 
 from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.fault_injector import Strike
+from dibs.tools.chaos.flow_plan import flow_of
+from dibs.tools.chaos.flows import FlowCheck, FlowReport
 from dibs.tools.chaos.limits import LimitCheck, LimitReport
 from dibs.tools.chaos.plan import LIMIT, Plan, PlannedJob, order_id
 from dibs.tools.chaos.processes import UnexpectedExit
@@ -86,6 +88,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     ticks: TickReport
     #: None without `--limits`.
     limits: LimitReport | None
+    #: None without `--flows`. With it, the other fields count the last job of each flow.
+    flows: FlowReport | None
 
     @property
     def affected(self) -> list[str]:
@@ -93,6 +97,8 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
         jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused]
         if self.limits is not None:
             jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
+        if (flows := self.flows) is not None:
+            jobs = [*flows.started_early, *flows.wrong_arguments, *flows.fanned_out_twice, *flows.unfinished, *jobs]
         return list(dict.fromkeys(jobs))
 
     @property
@@ -112,7 +118,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
     open_jobs = account.open_for(dead)
     set_aside = [job for job in account.told if job in dead and job not in account.done]
     wrongly = [job for job in set_aside if not _is_expected(account, findings, job)]
-    stored = account.runs.keys() | dead.keys()
+    stored = {flow_of(job) for job in (*account.runs, *dead)}
     done = account.done & account.told.keys()
     return Verdict(
         seed=plan.seed,
@@ -135,6 +141,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
         ticks=findings.ticks,
         limits=_judge_limits(account, findings) if plan.limits else None,
+        flows=FlowCheck(account, findings.orders).report(is_whole=findings.is_whole) if plan.has_flows else None,
         redelivery=measure(account, findings.strikes, findings.outages),
         surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
@@ -190,6 +197,8 @@ def lines(report: Verdict) -> list[Line]:
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.limits is not None:
         rows += _limit_lines(report.limits)
+    if report.flows is not None:
+        rows += _flow_lines(report.flows)
     if report.is_whole:
         rows = [row for row in rows if row.name != "open"]
     return rows + [
@@ -212,6 +221,18 @@ def _limit_lines(limits: LimitReport) -> list[Line]:
     if limits.allowed_overlaps:
         rows.append(Line("allowed overlaps", str(limits.allowed_overlaps), "with jobs of disconnected workers"))
     return rows
+
+
+def _flow_lines(flows: FlowReport) -> list[Line]:
+    actions = {"replayed": flows.replayed, "dropped": flows.dropped, "cancelled": flows.cancelled}
+    return [
+        Line("jobs of flows", str(flows.jobs), f"{flows.flows} flows; {flows.fan_outs} fan-outs"),
+        Line("failed", str(flows.failed), _list(actions)),
+        _none("started early", flows.started_early),
+        _none("wrong arguments", flows.wrong_arguments),
+        _none("fanned out twice", flows.fanned_out_twice),
+        _none("unfinished", flows.unfinished),
+    ]
 
 
 def _none(name: str, those: Sequence[str]) -> Line:

@@ -32,6 +32,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     job: str = ""
     #: Identifies this run of the job. Empty if the event is not about a run.
     run: str = ""
+    #: Further facts, whose form depends on the kind.
+    detail: str = ""
 
 
 def environment(directory: Path, number: int) -> dict[str, str]:
@@ -58,14 +60,14 @@ class EventWriter:
         path = self.directory / f"{os.getpid()}-{time.monotonic_ns()}.jsonl"
         return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
 
-    def write(self, kind: str, *jobs: str, run: str = "") -> None:
+    def write(self, kind: str, *jobs: str, run: str = "", detail: str = "") -> None:
         """Append an event for each of these jobs. Without jobs, append one event that has no job.
 
         Raises:
             OSError: the write failed or was incomplete.
         """
         at, pid = time.monotonic(), os.getpid()
-        events = [Event(kind, at, self.number, pid, job, run) for job in jobs or ("",)]
+        events = [Event(kind, at, self.number, pid, job, run, detail) for job in jobs or ("",)]
         data = b"".join(msgspec.json.encode(event) + b"\n" for event in events)
         if (written := os.write(self._descriptor, data)) < len(data):
             raise OSError(f"Only {written} of {len(data)} bytes of evidence could be written; is the disk full?")

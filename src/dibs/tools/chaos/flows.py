@@ -1,0 +1,154 @@
+"""Checks flows. The graphs come from the plan and the times and arguments from the tasks, never from the broker."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from dibs.tools.chaos.account import Account, RecordedRun
+from dibs.tools.chaos.flow_plan import Step, fan_id, flow_of, next_id, result_of, step_ids
+from dibs.tools.chaos.plan import PlannedJob, order_id
+
+#: A run's results, and the id, status and result of each of its `Ended` values.
+_Given = tuple[list[str], list[tuple[str, str, str | None]]]
+
+
+class FlowReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of the check. The lists have job ids."""
+
+    #: The flows that were confirmed or have started, and their jobs, including those of fan-outs.
+    flows: int = 0
+    jobs: int = 0
+    fan_outs: int = 0
+    #: Jobs with a failed run, and jobs on which the operator acted.
+    failed: int = 0
+    replayed: int = 0
+    dropped: int = 0
+    cancelled: int = 0
+    #: A run started before an input had ended, or although an input can never succeed.
+    started_early: list[str] = []
+    wrong_arguments: list[str] = []
+    #: The children of more than one run have started.
+    fanned_out_twice: list[str] = []
+    #: The job should have completed, and did not.
+    unfinished: list[str] = []
+
+
+class _Fate(NamedTuple):
+    """What a job's dependents may rightly see."""
+
+    job: str
+    #: By the plan, the job is done in the end. Otherwise it is cancelled.
+    succeeds: bool
+    #: When each of its possible results was returned.
+    results: dict[str, float]
+    #: The earliest times at which it can have been dead and cancelled.
+    dead: float
+    cancelled: float
+
+
+class FlowCheck:
+    """Compares the recorded runs of each flow with its plan."""
+
+    def __init__(self, account: Account, orders: Mapping[str, PlannedJob]) -> None:
+        self._account = account
+        self._jobs = self._fan_outs = 0
+        self._early: list[str] = []
+        self._wrong: list[str] = []
+        self._twice: list[str] = []
+        #: The jobs that should complete, and have not yet.
+        self.unfinished: list[str] = []
+        # A flow is stored whole or not at all, so one run obliges all of it, even if its producer got no answer.
+        self._flows = {flow_of(job) for job in account.runs} | account.told.keys()
+        for flow in sorted(self._flows):
+            self._check_flow(flow, orders[order_id(flow)].flow)
+
+    def report(self, *, is_whole: bool) -> FlowReport:
+        """Return the result."""
+        runs, acted = self._account.runs, self._account.acted
+        return FlowReport(
+            flows=len(self._flows),
+            jobs=self._jobs,
+            fan_outs=self._fan_outs,
+            failed=sum(any(run.end and not run.is_full for run in each) for each in runs.values()),
+            replayed=len(acted["replay"]),
+            dropped=len(acted["drop"]),
+            cancelled=len(acted["cancel"]),
+            started_early=self._early,
+            wrong_arguments=self._wrong,
+            fanned_out_twice=self._twice,
+            unfinished=self.unfinished if is_whole else [],
+        )
+
+    def _check_flow(self, last: str, steps: tuple[Step, ...]) -> _Fate:
+        fates: list[_Fate] = []
+        for job, step in zip(step_ids(last, steps), steps, strict=True):
+            fates.append(self._check_step(job, step, fates))
+        return fates[-1]
+
+    def _check_step(self, job: str, step: Step, earlier: list[_Fate]) -> _Fate:
+        self._jobs += 1
+        runs, acted = self._account.runs.get(job, []), self._account.acted
+        needed = [earlier[place] for place, edge in step.inputs if edge != "ended"]
+        watched = [earlier[place] for place, edge in step.inputs if edge == "ended"]
+        outputs = [earlier[place] for place, edge in step.inputs if edge == "output"]
+        if any(self._is_early(run, needed, watched) for run in runs):
+            self._early.append(job)
+        elif not all(self._has_arguments(run, outputs, watched) for run in runs):
+            self._wrong.append(job)
+        may_run = all(fate.succeeds for fate in needed)
+        succeeds = may_run and step.behavior not in {"hopeless", "stuck"}
+        results = {result_of(job, run.id): run.end or math.inf for run in runs if run.is_full}
+        if may_run and not (results if succeeds else runs):
+            self.unfinished.append(job)
+        elif step.behavior == "fan" and results:
+            needed = [*needed, fan := self._check_fan_out(job, step, runs)]
+            succeeds, results = fan.succeeds, fan.results
+        # A letter is seen late, but none is missed: it stays until the operator acts.
+        died = min((run.start for run in runs), default=-math.inf) if job in acted["letter"] else math.inf
+        ordered = min(acted[kind].get(each, math.inf) for kind, each in _cancellers(job, step))
+        dead = min([died, *(fate.dead for fate in needed)])
+        return _Fate(job, succeeds, results, dead, min([ordered, *(fate.cancelled for fate in needed)]))
+
+    def _check_fan_out(self, job: str, step: Step, runs: list[RecordedRun]) -> _Fate:
+        self._fan_outs += 1
+        lasts = [fan_id(job, run.id) for run in runs if run.is_full]
+        started = [
+            last for last in lasts if any(child in self._account.runs for child in step_ids(last, step.children))
+        ]
+        if len(started) > 1:
+            self._twice.append(job)
+        return self._check_flow((started or lasts)[0], step.children)
+
+    def _is_early(self, run: RecordedRun, needed: list[_Fate], watched: list[_Fate]) -> bool:
+        ends = [
+            *(min(fate.results.values(), default=math.inf) for fate in needed),
+            *(min(fate.dead, fate.cancelled, *fate.results.values()) for fate in watched),
+        ]
+        return any(run.start < end for end in ends)
+
+    def _has_arguments(self, run: RecordedRun, outputs: list[_Fate], watched: list[_Fate]) -> bool:
+        if (recorded := self._account.given.get(run.id)) is None:  # killed before it recorded them
+            return run.end is None
+        results, ends = msgspec.json.decode(recorded, type=_Given)
+        seen = [*((fate.job, "done", result) for fate, result in zip(outputs, results, strict=False)), *ends]
+        return (len(results), len(ends)) == (len(outputs), len(watched)) and all(
+            job == fate.job and _time_of(fate, status, result) <= run.start
+            for fate, (job, status, result) in zip([*outputs, *watched], seen, strict=True)
+        )
+
+
+def _cancellers(job: str, step: Step) -> Iterator[tuple[str, str]]:
+    """Yield the operator's actions that cancel a job, each with its target."""
+    yield "drop", job
+    yield "cancel", next_id(job) if step.has_guard else job
+
+
+def _time_of(fate: _Fate, status: str, result: str | None) -> float:
+    """Return the time from which a job can have had this end."""
+    if status == "done":
+        return fate.results.get(result or "", math.inf)
+    return fate.dead if status == "dead" else fate.cancelled
