@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import sys
 import time
 
 from dibs.cli import job_format
 from dibs.cli.arguments import add_broker, add_json, open_app, print_json
+from dibs.text.commands import command
 
 _DESCRIPTION = """\
 Show one job: its tags, headers, runs, last error, progress, log, result and
@@ -16,6 +18,9 @@ and errors of a private job are not shown.
 
 If the job waits for a unique key or a limit, the jobs that hold it are named.
 The id of a merged call shows the job that does its work.
+
+A job of a flow also shows the jobs that it waits for, and the jobs that need
+it. If it is dead because of another job, that job is named.
 
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
 lasted a second or two. A run is "interrupted" if it outlasted --grace or was
@@ -28,6 +33,9 @@ JSON output (in addition to the fields of dibs jobs):
   waits_for          the full keys of a ready job: kind (unique or limit),
                      name, label, allowed, running and holders (up to 20 job
                      ids) of each; null if they could not be read
+  flow               null outside an unfinished flow; otherwise flow (its id),
+                     waits_for and needed_by (counts by task and status, and
+                     the first 20 jobs), and cause (the dead letter, or null)
   merged_id          the id that you gave, if it was merged into this job
   headers            the job's headers
   log                the last 100 log lines
@@ -54,6 +62,8 @@ def run(options: argparse.Namespace) -> int:
     import msgspec  # noqa: PLC0415
 
     from dibs.cli.catching_up import catching_up  # noqa: PLC0415
+    from dibs.cli.flow_format import flow_lines  # noqa: PLC0415
+    from dibs.client.flow_place import read_place  # noqa: PLC0415
     from dibs.client.limits import read_blockers  # noqa: PLC0415
 
     with open_app(options) as app:
@@ -61,13 +71,16 @@ def run(options: argparse.Namespace) -> int:
         with catching_up(app.broker.ledger):
             info = job.info()
         blockers = read_blockers(app.broker, info)
+        place = read_place(app.broker, info)
+    if place.trouble is not None:
+        print(f"dibs: Could not read this job's flow: {place.trouble}", file=sys.stderr)
     if blockers is None:
         print("dibs: Could not check whether this job waits for a key or a limit.", file=sys.stderr)
     merged_id = None if info.id == options.id else options.id
     if options.json:
-        print_json(
-            job_format.as_whole_json(info) | {"waits_for": msgspec.to_builtins(blockers), "merged_id": merged_id}
-        )
+        more = {"waits_for": blockers, "flow": place.links, "merged_id": merged_id}
+        print_json(job_format.as_whole_json(info) | msgspec.to_builtins(more))
     else:
-        print(job_format.as_page(info, time.time(), blockers or (), merged_id))
+        flow = flow_lines(place, info, functools.partial(command, app=options.app, url=options.url))
+        print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow))
     return 0

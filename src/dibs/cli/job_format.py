@@ -100,8 +100,10 @@ def as_step(info: JobInfo, width: int) -> str:
     return f"{head}  {cut(tail, max(width - len(head) - 2, _LEAST_DETAILS))}".rstrip()
 
 
-def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_id: str | None = None) -> str:
-    """Return a job's detail page. Times are in the local time zone."""
+def as_page(
+    info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_id: str | None = None, flow: Sequence[str] = ()
+) -> str:
+    """Return a job's detail page, with these lines about its flow. Times are in the local time zone."""
     head: dict[str, Any] = {
         "id": info.id,
         "merged": merged_id and f"the call {merged_id} was merged into this job",
@@ -127,6 +129,7 @@ def as_page(info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_
     ]
     if blockers:
         lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker))]
+    lines += flow
     if info.headers:
         lines += ["", "headers:", *header_lines(info.headers)]
     if info.runs:
@@ -170,7 +173,7 @@ def _took(info: JobInfo, now: float) -> str:
 
 
 def _details(info: JobInfo) -> str:
-    if info.progress is not None and info.status in {"running", "ready", "delayed"}:
+    if info.progress is not None and info.status in {"running", "ready", "delayed", "pending"}:
         return _progress(info.progress) or ""
     if info.status in {"done", "cancelled"} or not info.error:
         return info.reason or ""

@@ -60,7 +60,7 @@ def _rest(job: JobInfo, at: int | None, now: int, has_run: bool) -> list[tuple[s
             waited: list[tuple[str, int, int | None, RunInfo | None]]
             waited = [("wait", at, started, None)] if at is not None and started > at else []
             return [*waited, ("running", started, None, None)]
-        case "delayed" | "ready" if at is not None:
+        case "pending" | "delayed" | "ready" if at is not None:
             return [("delay" if job.status == "delayed" else "wait", at, None, None)]
         case "dead" | "cancelled" | "done" if not has_run and at is not None and job.ended is not None:
             return [("wait", at, max(job.ended, at), None)]

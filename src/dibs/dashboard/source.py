@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Unpack
 import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer
+from dibs.client.flow_place import FlowPlace, read_place
 from dibs.client.limits import read_limits
 from dibs.client.schedules import Schedules
 from dibs.client.search import DeadFilters, JobFilters, select_dead
@@ -217,6 +218,11 @@ class DataSource:
         if found is None and id != id.strip():
             return self.job(id.strip())
         return None if found is None else self._redact(found)
+
+    def place(self, job: JobInfo) -> FlowPlace:
+        """Return a job's place in its flow."""
+        whole = self.ledger.job(job.id) if self.hides_arguments else None  # the tags tell whether it is in one
+        return read_place(self.broker, whole or job)
 
     def _redact(self, job: JobInfo) -> JobInfo:
         if not self.hides_arguments:

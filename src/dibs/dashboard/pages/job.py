@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from dibs.client.flow_place import count_by_task
 from dibs.client.limits import read_blockers
 from dibs.dashboard.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
@@ -32,6 +33,8 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "job": job,
         "now": now,
         "blockers": read_blockers(source.broker, job),
+        "place": source.place(job),
+        "count_by_task": count_by_task,
         "life": draw(job, now),
         "arguments": _arguments(job, source.parameters(job.task)),
         "body": None if job.body is None else pretty(job.body),

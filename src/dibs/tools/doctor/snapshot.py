@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo
+from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
 from dibs.client.schedule_report import describe
 from dibs.client.status import RollCall, call_roll, gather_status
@@ -60,6 +61,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     queues: list[QueueInfo] = []
     workers: list[WorkerInfo] = []
     gate: GateReport = GateReport(limits=[])
+    flows: FlowSummary = FlowSummary()
     schedules: list[ScheduleInfo] = []
     #: The number of waiting jobs, by queue and task.
     backlog: Backlog = Backlog({})
@@ -69,7 +71,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     stuck: list[JobInfo] = []
     #: Jobs that have been ready for a long time and are in no queue.
     overdue: list[MissingJobs] = []
-    #: Jobs that died in the last two hours.
+    #: Jobs that became dead letters in the last two hours.
     dead: list[JobInfo] = []
     #: Jobs that were started in the last two hours.
     started: list[JobInfo] = []
@@ -133,7 +135,8 @@ def gather(
         has_gated_tasks=has_gated_tasks,
         declared=schedules,
     )
-    for ask in (_ask_workers, _ask_queues, _ask_gate, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
+    counts = (_ask_workers, _ask_queues, _ask_gate, _ask_flows)
+    for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
         except BrokerError as error:
@@ -175,6 +178,11 @@ def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
     return msgspec.structs.replace(scene, gate=broker.gate.report()) if scene.facts.has_queues else scene
 
 
+def _ask_flows(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    del names
+    return msgspec.structs.replace(scene, flows=broker.flows.summary()) if scene.facts.has_queues else scene
+
+
 def _ask_schedules(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
     del names
     try:
@@ -210,10 +218,11 @@ def _ask_jobs(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> Do
     finally:
         broker.ledger.on_progress = None
     since = scene.now - _LOOK_BACK
+    dead = _jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since))
     scene = msgspec.structs.replace(
         scene,
         backlog=broker.ledger.backlog(),
-        dead=_jobs(broker, JobSelection(statuses=frozenset({"dead"}), since=since)),
+        dead=[job for job in dead if job.reason != "dependency"],
         started=_jobs(broker, JobSelection(statuses=_OVER, since=since)),
     )
     if not scene.facts.has_workers:
@@ -231,6 +240,8 @@ def _ask_overdue(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
     """Compare the ledger with the queues, if every place that can hold a job could be counted."""
     server, facts = scene.facts.rabbitmq, scene.facts
     if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
+        return scene
+    if scene.flows.unread:  # these jobs are in the ledger, and no queue counts them yet
         return scene
     if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
         return scene

@@ -210,7 +210,7 @@ def _search_result(found: FoundJob, width: int, now: int) -> Row:
     job = found.job
     task, tags = one_line(job.task or "plain message"), format_tags(job.tags)
     changed = job.ended or job.started or job.enqueued
-    note = wording.far(job.progress) if job.progress and job.status == "running" else found.gist
+    note = wording.far(job.progress) if job.progress and job.status in {"running", "pending"} else found.gist
     line = (
         (left(wording.moment(changed, now) if changed else "–", 11), "dim"),
         (left(job.status, 10), {"dead": "bad", "running": "good"}.get(job.status, "")),

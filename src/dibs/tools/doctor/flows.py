@@ -1,0 +1,48 @@
+"""Findings about flows that stand still."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dibs.tools.doctor.finding import Finding, count
+from dibs.tools.doctor.snapshot import DoctorSnapshot
+from dibs.tools.doctor.workers import report_too_old
+
+#: With more unfinished jobs, RabbitMQ's owner needs about a minute to take over.
+_MANY_JOBS = 500_000
+
+
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+    """Yield the findings."""
+    flows = scene.flows
+    if flows.stalled_flows:
+        causes = "; ".join(f"{cause.id} ({cause.task})" for cause in flows.causes)
+        first = flows.causes[0].id if flows.causes else "ID"
+        yield Finding(
+            name="flows-stalled",
+            severity="warning",
+            what=f"{count(flows.stalled_jobs, 'job')} in {count(flows.stalled_flows, 'flow')} cannot start because "
+            f"of dead letters{causes and f', such as {causes}'}.",
+            why="A flow continues when its dead letter is replayed. Dropping the letter cancels these jobs.",
+            mend=f"{scene.command('job', first)}  # fix the cause, then: {scene.command('dead replay', first)}",
+        )
+    if flows.unread and not flows.has_reader:
+        yield Finding(
+            name="flows-unread",
+            severity="problem",
+            what=f"No worker has read {count(flows.unread, 'message')} of flows.",
+            why="On RabbitMQ, one worker coordinates all flows, and none advances without it. A worker of dibs 0.2 "
+            "can hold that role, but does not read flows.",
+            mend=scene.worker_command() + "  # and stop the workers of dibs 0.2",
+        )
+    if scene.facts.rabbitmq is not None and flows.unfinished_jobs > _MANY_JOBS:
+        yield Finding(
+            name="flows-large",
+            severity="warning",
+            what=f"Flows have {count(flows.unfinished_jobs, 'unfinished job')}.",
+            why="One worker holds them all. If it stops, no flow advances until its successor has read them.",
+            mend="add workers, or fan out in pages, so that fewer jobs are stored in advance",
+        )
+    if flows.unfinished_flows or flows.unread:
+        why = "Flows can advance late or stand still beside them, and they cannot finish a job that fans out."
+        yield from report_too_old(scene.workers, "flows", why, needs="0.3")

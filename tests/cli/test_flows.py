@@ -1,0 +1,35 @@
+"""Flows as `dibs job` and `dibs jobs` show them."""
+
+from tests.conformance.flowing import Mill
+
+
+def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
+    with shell.open() as app:
+        mill = Mill(app)
+        calls = [mill.number.prepare(value) for value in range(22)]
+        job = mill.total.enqueue([call.output for call in calls])
+
+    page, member = shell.ok("job", job.id).out, shell.ok("job", calls[0].id, "--json").json()
+
+    assert "status:     pending\n" in page
+    assert "progress:   0 of 22 (0%)" in page
+    assert "waits for:\n  number: 22 enqueued\n  ready " in page
+    assert "\n  and 2 more\n" in page
+    assert member["flow"]["needed_by"]["first"] == [{"id": job.id, "task": "total", "status": "pending"}]
+    assert [each["id"] for each in shell.ok("jobs", "--state", "pending", "--json").json()] == [job.id]
+
+
+def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(shell):
+    with shell.open() as app:
+        mill = Mill(app)
+        mill.broken.add(2)
+        broken = mill.number.prepare(2)
+        job = mill.total.enqueue([mill.total.prepare([broken.output]).output])
+        mill.drain("dead", job)
+        mill.broken.clear()
+
+        page = shell.ok("job", job.id).out
+        shell.paste(page.partition("To continue the flow: ")[2].partition("\n")[0])
+
+        assert f"cause:\n  {broken.id}  number  buried: 2 is broken\n" in page
+        assert mill.result(job) == 2

@@ -1,0 +1,47 @@
+"""Findings about flows."""
+
+import pytest
+from msgspec.structs import replace
+
+from dibs.brokers.flows.contract import FlowSummary
+from dibs.version import VERSION
+from tests.cli.test_limits import open_app
+from tests.conformance.flowing import Mill
+from tests.dashboard.scenes import snapshot
+from tests.support.waiting import until
+from tests.tools.doctor.looking import found, look
+
+
+def test_a_stalled_flow_is_named_with_its_cause_and_counts_as_one_death(shared_world):
+    def stalled():
+        scene = look(app.url, app.declared(), namespace=app.namespace)
+        return scene.flows.stalled_jobs == 12 and scene
+
+    with open_app(shared_world) as app:
+        mill = Mill(app)
+        mill.broken.add(1)
+        cause = mill.number.prepare(1)
+        jobs = app.enqueue_many(mill.total.prepare([cause.output]) for _ in range(12))
+        mill.drain("dead", *jobs)
+        with mill.holding():
+            findings = found(until(stalled))
+
+    assert findings["flows-stalled"].what.startswith("12 jobs in 1 flow cannot start")
+    assert findings["flows-stalled"].mend.endswith(f"dibs dead replay {cause.id}")
+    assert "dead-letters-grow" not in findings
+
+
+@pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
+def test_flows_that_no_worker_can_advance_are_reported(shared_world):
+    with open_app(shared_world) as app:
+        mill = Mill(app)
+        before = look(app.url, namespace=app.namespace)
+        mill.total.enqueue([mill.number.prepare(1).output])
+
+        scene = until(lambda: (seen := look(app.url, namespace=app.namespace)).flows.unread and seen)
+
+    workers = [replace(snapshot("old:1"), version="0.2.0"), replace(snapshot("new:1"), version=VERSION)]
+    assert (before.troubles, before.flows.unread, scene.troubles) == ([], 0, [])
+    assert found(scene)["flows-unread"].severity == "problem"
+    assert found(replace(scene, workers=workers))["workers-too-old"].what.endswith("flows: old:1 (0.2.0).")
+    assert "flows-large" in found(replace(scene, flows=FlowSummary(unfinished_jobs=500_001)))
