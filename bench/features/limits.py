@@ -3,15 +3,14 @@
 import argparse
 import os
 import statistics
-import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from itertools import pairwise
 from pathlib import Path
 
-from bench.processes import Tree
+from bench.features.workers import dibs_worker
 from bench.system import Store
 from dibs import Dibs, Limit
 from dibs.system.processes import resident_bytes
@@ -43,16 +42,6 @@ def serial(seconds: float) -> tuple[float, float]:
     start = time.monotonic()
     time.sleep(seconds)
     return start, time.monotonic()
-
-
-@contextmanager
-def worker(folder: Path) -> Iterator[Tree]:
-    command = [sys.executable, "-m", "dibs", "worker", "bench.features.limits:app", "-p", "1", "-c", "8"]
-    tree = Tree([command], environment=os.environ | {"DIBS_URL": app.url}, directory=Path.cwd(), log=folder / "log")
-    try:
-        yield tree
-    finally:
-        tree.kill()
 
 
 def drain_rate(task: str, count: int) -> float:
@@ -125,7 +114,9 @@ def measure(store: Store, scale: int, *, is_growth: bool) -> None:
             gauges["storage"] = lambda: disk_bytes(node.pid_file.parent)
             gauges["server's memory"] = lambda: resident_bytes(int(node.pid_file.read_text()))
         stack.enter_context(closing(app))
-        gauges["worker's memory"] = stack.enter_context(worker(folder)).memory_bytes
+        gauges["worker's memory"] = stack.enter_context(
+            dibs_worker("bench.features.limits:app", app.url)
+        ).memory_bytes
         if is_growth:
             measure_growth(store, 1_000_000 // scale, gauges)
         else:

@@ -5,19 +5,17 @@ Each scenario has a database of its own and one worker of eight slots. Each job 
 
 import argparse
 import os
-import sys
-import tempfile
 import time
 import timeit
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psycopg
 
-from bench.processes import Tree
+from bench.features.workers import dibs_worker
 from bench.servers import PostgreSQL
 from dibs import Dibs, Job, Limit, Task
 
@@ -106,16 +104,8 @@ def main() -> None:
         scenarios[options.scenario](database, 0.1 if options.quick else 1.0)
 
 
-@contextmanager
-def _worker() -> Iterator[None]:
-    command = [sys.executable, "-m", "dibs", "worker", "bench.features.postgresql:app", "-p", "1", "-c", "8"]
-    with tempfile.TemporaryDirectory() as folder:
-        environment = os.environ | {"DIBS_URL": app.url}
-        tree = Tree([command], environment=environment, directory=Path.cwd(), log=Path(folder, "worker.log"))
-        try:
-            yield
-        finally:
-            tree.kill()
+def _worker() -> AbstractContextManager[object]:
+    return dibs_worker("bench.features.postgresql:app", app.url)
 
 
 def _fill(task: Work, delay: float, count: int) -> list[Job[tuple[int, float]]]:

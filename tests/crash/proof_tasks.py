@@ -3,7 +3,7 @@
 import time
 
 from dibs.tools.chaos.gated_tasks import _PER_KEY
-from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, recorded, plain_app
+from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, plain_app, recorded
 
 app = plain_app
 RELEASE = EVENTS.directory.parent / "release"

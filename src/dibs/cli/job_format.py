@@ -101,7 +101,11 @@ def as_step(info: JobInfo, width: int) -> str:
 
 
 def as_page(
-    info: JobInfo, now: float, blockers: Sequence[Blocker] = (), merged_id: str | None = None, flow: Sequence[str] = ()
+    info: JobInfo,
+    now: float,
+    blockers: Sequence[Blocker] = (),
+    merged_id: str | None = None,
+    flow: Sequence[str] = (),
 ) -> str:
     """Return a job's detail page, with these lines about its flow. Times are in the local time zone."""
     head: dict[str, Any] = {

@@ -19,9 +19,7 @@ def is_too_old(worker: WorkerInfo, needs: str = "0.2") -> bool:
     return worker.version.startswith(_OLDER[needs])
 
 
-def report_too_old(
-    workers: Sequence[WorkerInfo], feature: str, why: str, *, needs: str = "0.2"
-) -> Iterator[Finding]:
+def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str, *, needs: str = "0.2") -> Iterator[Finding]:
     """Name those of these workers that are too old for a feature in use."""
     if old := [f"{worker.worker} ({worker.version})" for worker in workers if is_too_old(worker, needs)]:
         yield Finding(
