@@ -99,11 +99,8 @@ def measure(store: Store, servers: Servers, folder: Path, options: argparse.Name
         for quarter in range(1, 5):
             for _ in range(100 // scale):
                 enqueue_batch(1000, keep=0).result(PATIENCE)
-            print(
-                f"{store.value}, {quarter * 100_000 // scale:,} members: worker {worker.memory_bytes() / 1e6:.0f} MB, "
-                f"storage {storage_bytes(store, folder) / 1e6:.0f} MB",
-                flush=True,
-            )
+            memory, storage = worker.memory_bytes() / 1e6, storage_bytes(store, folder) / 1e6
+            print(f"{store.value}, quarter {quarter}: worker {memory:.0f} MB, storage {storage:.0f} MB", flush=True)
 
 
 def storage_bytes(store: Store, folder: Path) -> int:

@@ -82,7 +82,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
     def may_be_gated(self, job: JobInfo) -> bool:
         """Tell whether a job may be waiting for a key or a limit."""
-        return bool(self.gate.unread) or any(job.task in limit.tasks for limit in self.gate.limits)
+        is_unread = bool(self.gate.unread or self.flows.unread)
+        return is_unread or any(job.task in limit.tasks for limit in self.gate.limits)
 
     def command(self, name: str, /, *arguments: object, **options: object) -> str:
         """Return a command of dibs for the broker that was examined."""
