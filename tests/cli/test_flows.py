@@ -1,10 +1,12 @@
 """Flows as `dibs job` and `dibs jobs` show them."""
 
+from contextlib import closing
+
 from tests.conformance.flowing import Mill
 
 
 def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
-    with shell.open() as app:
+    with closing(shell.open()) as app:
         mill = Mill(app)
         calls = [mill.number.prepare(value) for value in range(22)]
         job = mill.total.enqueue([call.output for call in calls])
@@ -20,7 +22,7 @@ def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
 
 
 def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(shell):
-    with shell.open() as app:
+    with closing(shell.open()) as app:
         mill = Mill(app)
         mill.broken.add(2)
         broken = mill.number.prepare(2)

@@ -44,3 +44,21 @@ def test_flows_end_rightly_if_the_owner_and_the_server_are_killed(tmp_path):
 
     assert_flows_held(report)
     assert report["faults"].keys() >= {"owner", "broker"}
+
+
+#: Switches a rule off in every process: a job is released while one of its inputs has not ended.
+ONE_EARLY = """
+from dibs.brokers.flows import rules
+
+decide = rules.decide
+rules.decide = lambda step: "ready" if decide(step) == "pending" and step.inputs > step.awaited == 1 else decide(step)
+"""
+
+
+def test_the_check_fails_if_jobs_do_not_wait_for_their_inputs(tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(ONE_EARLY)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+
+    report = chaos(*FLOWS, "--seconds", "5", "--patience", "2", directory=tmp_path, code=4)
+
+    assert report["flows"]["started_early"]

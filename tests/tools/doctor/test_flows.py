@@ -13,10 +13,6 @@ from tests.tools.doctor.looking import found, look
 
 
 def test_a_stalled_flow_is_named_with_its_cause_and_counts_as_one_death(shared_world):
-    def stalled():
-        scene = look(app.url, app.declared(), namespace=app.namespace)
-        return scene.flows.stalled_jobs == 12 and scene
-
     with open_app(shared_world) as app:
         mill = Mill(app)
         mill.broken.add(1)
@@ -24,7 +20,8 @@ def test_a_stalled_flow_is_named_with_its_cause_and_counts_as_one_death(shared_w
         jobs = app.enqueue_many(mill.total.prepare([cause.output]) for _ in range(12))
         mill.drain("dead", *jobs)
         with mill.holding():
-            findings = found(until(stalled))
+            until(lambda: app.broker.flows.summary().stalled_jobs == 12)
+            findings = found(look(app.url, app.declared(), namespace=app.namespace))
 
     assert findings["flows-stalled"].what.startswith("12 jobs in 1 flow cannot start")
     assert findings["flows-stalled"].mend.endswith(f"dibs dead replay {cause.id}")
@@ -38,7 +35,8 @@ def test_flows_that_no_worker_can_advance_are_reported(shared_world):
         before = look(app.url, namespace=app.namespace)
         mill.total.enqueue([mill.number.prepare(1).output])
 
-        scene = until(lambda: (seen := look(app.url, namespace=app.namespace)).flows.unread and seen)
+        until(lambda: app.broker.flows.summary().unread)
+        scene = look(app.url, namespace=app.namespace)
 
     workers = [replace(snapshot("old:1"), version="0.2.0"), replace(snapshot("new:1"), version=VERSION)]
     assert (before.troubles, before.flows.unread, scene.troubles) == ([], 0, [])
