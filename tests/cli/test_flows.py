@@ -18,7 +18,7 @@ def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
     assert "waits for:\n  number: 22 enqueued\n  ready " in page
     assert "\n  and 2 more\n" in page
     assert member["flow"]["needed_by"]["first"] == [{"id": job.id, "task": "total", "status": "pending"}]
-    assert [each["id"] for each in shell.ok("jobs", "--state", "pending", "--json").json()] == [job.id]
+    assert [each["id"] for each in shell.ok("jobs", "--state", "pending", "--json").json()["jobs"]] == [job.id]
 
 
 def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(shell):
@@ -33,5 +33,5 @@ def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(she
         page = shell.ok("job", job.id).out
         shell.paste(page.partition("To continue the flow: ")[2].partition("\n")[0])
 
-        assert f"cause:\n  {broken.id}  number  buried: 2 is broken\n" in page
+        assert f"cause:\n  {broken.id}  number  buried: Bury: 2 is broken\n" in page
         assert mill.result(job) == 2
