@@ -40,6 +40,10 @@ def package_of(frame):
 
 
 class System(ModuleType):
+    def __new__(cls, *arguments):
+        """importlib creates each module with `type(sys)`."""
+        return ModuleType(*arguments)
+
     @property
     def platform(self):
         return "darwin" if package_of(sys._getframe(1)) in ("dibs", "tests") else vars(self)["platform"]
