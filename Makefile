@@ -101,8 +101,7 @@ lint: $(VENV)/.installed-dev ## Check format and style
 
 types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS and Windows) and pyright
 	$(BIN)/mypy
-	$(call types_on,darwin,$(NOT_ON_MACOS))
-	$(call types_on,win32,$(NOT_ON_WINDOWS))
+	$(call types_on,darwin,$(NOT_ON_MACOS)) & $(call types_on,win32,$(NOT_ON_WINDOWS)); code=$$?; wait $$! && exit $$code
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(PYTEST) -q tests/types
 
