@@ -6,7 +6,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from dibs.cli import formatting
 from dibs.dashboard import wording
-from tests.platforms.project import IS_WINDOWS, has_ended
+from tests.platforms.project import IS_WINDOWS, ROOT, SERVERS, has_ended
 from tests.support.waiting import TIMEOUT, until
 
 TASKS = """
@@ -36,7 +36,9 @@ def test_the_demo_loses_no_job_and_leaves_nothing_behind(project):
 def test_the_dashboard_shows_a_job_and_stops_at_ctrl_c(project):
     project.write("tasks.py", TASKS)
     job = project.run("dibs", "enqueue", "tasks:app.say", '"a"').split()[-1]
-    server = project.start("dibs", "dashboard", "--bind", "127.0.0.1:0", ready="Ctrl-C")
+    # The registry of many Windows machines has this entry.
+    project.write("served.py", "import mimetypes, tasks\nmimetypes.add_type('text/plain', '.js')\napp = tasks.app")
+    server = project.start("dibs", "dashboard", "--app", "served:app", "--bind", "127.0.0.1:0", ready="Ctrl-C")
     [address] = re.findall(r"http://(\S+)/", server.output)
 
     def get(path):
@@ -101,6 +103,29 @@ def test_top_prints_a_snapshot_or_is_refused(project):
 
     refusal = "dibs: dibs top needs Linux or macOS, so use dibs dashboard or dibs queues --watch.\n"
     assert output == refusal if IS_WINDOWS else "mail" in output
+
+
+if "postgresql" in SERVERS:
+
+    def test_a_task_can_use_async_psycopg_with_the_loop_that_the_manual_chooses(project):
+        manual = (ROOT / "docs" / "tasks" / "processes.md").read_text(encoding="utf-8")
+        [choice] = [code for code in re.findall(r"```python\n(.*?)```", manual, re.DOTALL) if "Selector" in code]
+        task = """
+import psycopg
+
+@app.task(retries=0)
+async def ask(url: str) -> int:
+    async with await psycopg.AsyncConnection.connect(url) as connection:
+        return (await (await connection.execute("SELECT 6 * 7")).fetchone())[0]
+"""
+        project.write("tasks.py", choice + TASKS + task)
+        project.start("dibs", "worker", "tasks:app", "-p", "1")
+
+        output = project.run(
+            "python", "-c", f"import tasks; print(tasks.ask.enqueue({SERVERS['postgresql']!r}).result())"
+        )
+
+        assert output.split()[-1] == "42"
 
 
 if not IS_WINDOWS:
