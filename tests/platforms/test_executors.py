@@ -1,0 +1,73 @@
+"""Executors with threads and with event loops, their limits, and the worker's probes."""
+
+import re
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from dibs import ResultCancelled
+from tests.platforms import executor_coroutines as coroutines
+from tests.platforms import executor_tasks as tasks
+from tests.platforms.project import has_ended
+from tests.support.waiting import TIMEOUT, until
+
+
+def outcome(job):
+    return job.result(timeout=TIMEOUT)
+
+
+def start_worker(project, module, *flags, **variables):
+    url = f"sqlite:///{project.folder / 'queue.db'}"
+    project.enter_context(closing(tasks.app))
+    tasks.app.use(url)
+    return project.start("dibs", "worker", module.__file__, "-p", "1", "-c", "2", *flags, DIBS_URL=url, **variables)
+
+
+def cancel_in_all_slots(project, task):
+    jobs = [task.enqueue(name) for name in "ab"]
+    until(lambda: project.has("a") and project.has("b"))
+    for job in jobs:
+        job.cancel()
+    for job in jobs:
+        with pytest.raises(ResultCancelled):
+            outcome(job)
+
+
+def test_threads_are_cancelled_and_a_large_executor_is_replaced_with_its_processes(project):
+    worker = start_worker(project, tasks, "--max-memory", "200")
+
+    for _ in range(2):
+        assert Path(outcome(tasks.wander.enqueue())).samefile(project.folder)
+
+    left = outcome(tasks.leave_process.enqueue())
+    executor = outcome(tasks.hoard.enqueue(200))
+    assert outcome(tasks.hoard.enqueue(0)) != executor
+    until(lambda: has_ended(executor) and has_ended(left))
+
+    cancel_in_all_slots(project, tasks.spin)
+    assert "executor killed" not in worker.output
+    assert "executor died" not in worker.output
+
+
+@pytest.mark.parametrize("loop", ["default", "selector"])
+def test_coroutines_run_on_the_loop_that_the_app_chooses(project, loop):
+    worker = start_worker(project, coroutines, LOOP=loop)
+
+    assert outcome(coroutines.use_loop.enqueue()) == 5
+    cancel_in_all_slots(project, coroutines.wait)
+
+    worker.press_ctrl_c()
+    assert worker.wait() == 0
+    assert re.findall("WARNING.*|Traceback", worker.output) == []
+
+
+def test_probes_answer_on_a_port_that_a_second_worker_cannot_take(project):
+    worker = start_worker(project, tasks, "--metrics", "127.0.0.1:0")
+    (address,) = re.findall(r"url=http://(\S+)/metrics", worker.output)
+
+    with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/readyz")
+        assert connection.getresponse().read() == b"ready\n"
+    assert "Choose another address" in project.run("dibs", "worker", tasks.__file__, "--metrics", address, code=None)
