@@ -19,6 +19,7 @@ from tests.crash.conftest import Stage
 from tests.crash.node_keeper import gate_leader, kill_options
 from tests.crash.test_broken_rabbitmq import Behind, are_done, assert_calm, assert_done, assert_told_in_time, operator
 from tests.crash.test_chaos import LIMITS, assert_limits_held, chaos
+from tests.crash.test_flow_chaos import FLOWS, assert_flows_held
 from tests.support.load import Load
 from tests.support.rabbit_cluster import Cluster
 from tests.support.waiting import job, receive, receive_nothing, until
@@ -80,6 +81,17 @@ def test_limits_and_unique_keys_hold_if_the_node_that_leads_the_gate_is_killed(c
         report = chaos(*options, *LIMITS, "--seconds", "15", directory=tmp_path)
 
     assert_limits_held(report)
+    assert report["faults"].keys() >= {"owner", "broker"}
+
+
+@pytest.mark.timeout(600)
+def test_flows_end_rightly_if_the_owner_and_its_node_are_killed(cluster, tmp_path):
+    cluster.start()
+
+    with kill_options(cluster.url, lambda: gate_leader(cluster), tmp_path) as options:
+        report = chaos(*options, *FLOWS, directory=tmp_path)
+
+    assert_flows_held(report)
     assert report["faults"].keys() >= {"owner", "broker"}
 
 
