@@ -10,7 +10,7 @@ from tests.crash.test_chaos import SLACK, start
 from tests.crash.test_flow_chaos import FLOWS, assert_flows_held
 from tests.support.waiting import until
 
-#: Runs the steps that need nothing new, and passes the others on. Its limit makes it a candidate for RabbitMQ's owner.
+#: Runs the steps that need nothing new, and passes the others on. With a limit, it can become RabbitMQ's owner.
 PROGRAM = """
 import json, os, time, uuid
 from dibs import Dibs, Limit, Retry, current_job
