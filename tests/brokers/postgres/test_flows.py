@@ -8,11 +8,16 @@ from msgspec.structs import replace
 
 from dibs import Dibs, JobExists
 from dibs.brokers.flows.table import FlowTable
+from dibs.brokers.postgres import database
+from dibs.brokers.postgres.pipelining import PipeliningConsumer
+from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.model.flows import Stencil, with_membership
 from dibs.outcome import Dead, Done
-from tests.brokers.postgres.clerks import ids, messages, new_clerk_fixture, race  # noqa: F401
+from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture, race  # noqa: F401
+from tests.brokers.postgres.consumers import let_judge_fixture, long_lease_fixture  # noqa: F401
 from tests.conformance.flowing import Mill
 from tests.support.drivers import DRIVERS, connect
+from tests.support.waiting import receive
 
 COUNTS = "SELECT " + ", ".join(f"(SELECT count(*) FROM dibs.dibs_{name})" for name in ("flows", "steps", "inputs"))
 ONE = Done(b"1")
@@ -149,6 +154,27 @@ def test_an_open_transaction_with_a_flow_blocks_no_other_flow_and_no_cancel(post
 
         doomed.cancel()
         assert (mill.result(job), doomed.status()) == (3, "cancelled")
+
+
+def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it(
+    postgres_world, long_lease, let_judge, monkeypatch
+):
+    monkeypatch.setattr(database, "_FROZEN", HOUR)
+    broker = postgres_world.open()
+    broker.send(flow := batch(1))
+    session = PostgresWorkerSession(broker._engine._database, ["q"], None)
+    with closing(session.connection):
+        slow = PipeliningConsumer(session, ["q"], prefix="")
+        outcomes = [(each, ONE) for each in slow.receive(1)]
+        judge = postgres_world.open().consume(["q"], limit=1)
+        judge.run_in_background()
+
+        with slow._settling(outcomes) as changing:
+            changing.settle(outcomes, "h:1")
+            postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
+            let_judge(postgres_world)
+
+        assert ids(receive(judge, 1)) == [flow[-1].id]
 
 
 def test_another_clock_of_the_server_does_not_release_a_pending_job(new_clerk):

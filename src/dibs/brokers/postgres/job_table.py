@@ -16,7 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.postgres import enqueueing
+from dibs.brokers.postgres import enqueueing, patience
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
@@ -41,7 +41,7 @@ _DONE, _CANCELLED, _DELETED = 4, 5, 0
 #: Keys share this many advisory locks, because the server has room for only a few thousand. Lower numbers are in use.
 _LOCKS = range(256, 512)
 #: The same for flows. A transaction with some of these shares the lock of all flows.
-_FLOW_LOCKS, _ALL_FLOWS = range(128, 256), 2
+_FLOW_LOCKS, ALL_FLOWS = range(128, 256), 2
 
 _LOCK = "SELECT pg_advisory_xact_lock('dibs_meta'::regclass::oid::int, key) FROM unnest(CAST(? AS integer[])) AS key"
 _TRY_LOCK = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, ?)"
@@ -230,9 +230,9 @@ class PostgresJobTable(JobTable):
     def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
         """See `JobTable.lock_flows`. The order of locks is: a worker's row, flows, and then all others."""
         if flows is None:
-            connection.execute(_LOCK, ([_ALL_FLOWS],))
+            connection.execute(_LOCK, ([ALL_FLOWS],))
         elif flows:
-            connection.execute(_SHARE_LOCK, (_ALL_FLOWS,))
+            connection.execute(_SHARE_LOCK, (ALL_FLOWS,))
             connection.execute(_LOCK, (sorted({_lock_number(flow, _FLOW_LOCKS) for flow in flows}),))
 
     def is_duplicate(self, fault: Exception) -> bool:
@@ -352,6 +352,7 @@ class PostgresJobTable(JobTable):
 
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
         """See `JobTable.take_pending`."""
+        patience.extend(connection, len(ids))
         return [rows.shift(rows.JobRow(*row), -self.skew) for row in connection.execute(_TAKE_PENDING, (list(ids),))]
 
     def cancel_requested(self, connection: Connection) -> list[Removed]:

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from dibs.brokers.postgres import errors, wakeups
+from dibs.brokers.postgres.job_table import ALL_FLOWS
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import COLUMNS, Worker
@@ -47,12 +48,17 @@ _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
 _BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
 _SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
-# A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever.
-_DISCONNECT = """
+# A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever. But one transaction on a
+# large flow can outlast a lease. It may go on unless it is stuck in that way, or no worker could ever complete it.
+_DISCONNECT = f"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_user AND pid = ANY (ARRAY(
     SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ExclusiveLock'
         AND CAST(classid AS bigint) << 32 | CAST(objid AS bigint) = (SELECT lock FROM dibs_session_1(?))))
-"""
+AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_timestamp() - make_interval(secs => ?)
+     OR pid <> ALL (ARRAY(
+        SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND objid = {ALL_FLOWS} AND granted
+            AND classid = CAST('dibs_meta'::regclass AS oid))))
+"""  # noqa: S608 -- of constants
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"
 _FORGET = "DELETE FROM dibs_sessions WHERE worker = ?"
 _IS_ALIVE = """
@@ -212,7 +218,7 @@ class Membership:
             if suspect not in self._find_suspects():
                 return False
             if (found := row.fetchone()) is None:
-                self._connection.execute(_DISCONNECT, (suspect[0],))
+                self._connection.execute(_DISCONNECT, (suspect[0], LEASE))
                 return False
             worker = Worker(*found)
             departure = changing.recover(worker)

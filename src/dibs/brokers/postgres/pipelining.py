@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
+from dibs.brokers.postgres import patience
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
@@ -108,8 +109,10 @@ class PipeliningConsumer(SqlConsumer):
     @contextmanager
     def _settling_in_transaction(self, outcomes: Settled) -> Iterator[Transaction]:
         with super()._settling(outcomes) as changing:
-            if any(FLOW in each.message.headers or isinstance(outcome, FannedOut) for each, outcome in outcomes):
+            fan_outs = [outcome for _, outcome in outcomes if isinstance(outcome, FannedOut)]
+            if fan_outs or any(FLOW in each.message.headers for each, _ in outcomes):
                 self._connection.execute(_KEEP_WORKER, (self._session.id,))
+                patience.extend(self._connection, sum(len(each.children) for each in fan_outs))
             yield changing
 
     @contextmanager

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from dibs.brokers.postgres import enqueueing, errors
+from dibs.brokers.postgres import enqueueing, errors, patience
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.shared_session import SharedSession
@@ -27,12 +27,6 @@ BODY_BYTES = 128 * 1024 * 1024
 
 #: Seconds before each attempt after the second.
 _PAUSE = 0.1
-#: Seconds for each 1,000 jobs of a send that the client and the server wait longer for each other.
-_PER_THOUSAND = 1
-_WAIT_LONGER = """
-SELECT set_config(name, CAST(CAST(setting AS bigint) + ? AS text), true) FROM pg_settings
-WHERE name = 'idle_in_transaction_session_timeout'
-"""
 # Served by the index of the ids.
 _ENQUEUED = "SELECT id, enqueued FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
@@ -159,6 +153,7 @@ class Producer:
                         call.answer = error
                         call.wake()
                     else:
+                        connection.timeout += patience.seconds_for(len(call.jobs.members))
                         sent.append((call, connection.execute(enqueueing.ENQUEUE, (text,))))
         except BrokerError as error:
             for call, _ in sent:
@@ -178,9 +173,7 @@ class Producer:
             call.skew = self._database.clock.skew
             try:
                 with transaction(session, is_enqueue=True) as changing:
-                    if longer := len(jobs.messages) // 1000 * _PER_THOUSAND:
-                        session.connection.timeout += longer
-                        session.connection.execute(_WAIT_LONGER, (longer * 1000,))
+                    session.connection.timeout += patience.extend(session.connection, len(jobs.messages))
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
             except session.jobs.faults as fault:
