@@ -22,7 +22,7 @@ from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
 from dibs.model.message import Delivery
-from dibs.outcome import ERROR_BYTES, Dead, Done, RetryIn
+from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
 #: Seconds between two checks for jobs whose producer woke no worker: it crashed first, or it is not dibs.
@@ -296,4 +296,6 @@ def check_owner(pid: int, *, is_open: bool) -> None:
 def _size(outcomes: Settled) -> int:
     results = [len(outcome.result) for _, outcome in outcomes if isinstance(outcome, Done) and outcome.result]
     failures = [ERROR_BYTES for _, outcome in outcomes if isinstance(outcome, _FAILED)]
-    return sum([512 + len(each.message.body) for each, _ in outcomes]) + sum(results) + sum(failures)
+    messages = [each.message for each, _ in outcomes]
+    messages += [new for _, each in outcomes if type(each) is FannedOut for new in (each.message, *each.children)]
+    return sum([512 + len(each.body) for each in messages]) + sum(results) + sum(failures)
