@@ -124,12 +124,12 @@ class _Term:
         while True:
             is_full = self.owner.reads_jobs and not await self._intake.grow(self._connection)
             self.news.clear()
-            is_last = self._last_marker is not None and self.owner.flows.has_read(self._last_marker)
             if time.monotonic() >= tick_at:
                 tick_at = time.monotonic() + TICK
                 if not self._is_blocked:  # no worker can report during a server alarm
                     self.owner.tick()
             step = self.owner.step(now_ms(), is_full=is_full)
+            is_last = self._last_marker is not None and self.owner.flows.has_read(self._last_marker)
             flows = self.owner.flows.take_step(now_ms(), is_last=is_last)
             await self.flows.carry_out(flows, may_open=self.owner.reads_jobs)
             await self._carry_out(step)
