@@ -72,7 +72,7 @@ class RabbitGate:
             report = answer.report
             if not report.is_full:
                 return report
-        return msgspec.structs.replace(report, unread=(self._depth() or (0, 0))[0])
+        return msgspec.structs.replace(report, unread=(self._depth(self.context.names.gate_jobs) or (0, 0))[0])
 
     def blockers(self, job_id: str) -> list[Blocker]:
         """Ask the owner why a job waits. See `Gate.blockers`."""
@@ -108,11 +108,12 @@ class RabbitGate:
     def estimate_ready(self, queues: Collection[str]) -> dict[str, int]:
         """Count due gated jobs in the ledger. Reading them from their queue would use up its delivery limit."""
         try:
-            unread, consumers = self._depth() or (0, 0)
-            counts = self._ledger().count_gated(queues) if unread or consumers else {}
+            unread, consumers = self._depth(self.context.names.gate_jobs) or (0, 0)
+            is_bounded = not (consumers or any(self._depth(self.context.names.flow_log) or ()))
+            counts = self._ledger().count_gated(queues) if unread or not is_bounded else {}
         except (BrokerError, LedgerUnavailable, UsageError):
             return {}
-        return counts if consumers else {queue: min(count, unread) for queue, count in counts.items()}
+        return {queue: min(count, unread) for queue, count in counts.items()} if is_bounded else counts
 
     def announce_cancel(self, ids: Collection[str]) -> list[str]:
         """Notify the owner of a stored cancel request. Return the jobs into which any of these ids were merged.
@@ -160,7 +161,9 @@ class RabbitGate:
     def stand_by(self) -> GateLeader | None:
         """Become the owner whenever no worker is, until the result is closed. Return None if there is no gate."""
         self._read_control()
-        if not self._is_in_use() and self._depth() is None:  # the control stream may have been deleted
+        if (
+            not self._is_in_use() and self._depth(self.context.names.gate_jobs) is None
+        ):  # the control stream may have been deleted
             return None
         from dibs.brokers.rabbitmq.gate.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
 
@@ -196,13 +199,13 @@ class RabbitGate:
             return True
         if not self.context.has_ledger and time.monotonic() - self._searched >= _SEARCH_INTERVAL:
             self._searched = time.monotonic()
-            self._is_found = self._depth() is not None
+            self._is_found = self._depth(self.context.names.gate_jobs) is not None
         return self._is_found
 
-    def _depth(self) -> tuple[int, int] | None:
-        """Return the numbers of unread jobs and of the owner's consumers, or None if this user sees no gate."""
+    def _depth(self, queue: str) -> tuple[int, int] | None:
+        """Return a queue's numbers of unread messages and of consumers, or None if this user cannot see it."""
         producer = self.context.producer()
-        count = partial(producer.topology.probe.depth, name=self.context.names.gate_jobs)
+        count = partial(producer.topology.probe.depth, name=queue)
         try:
             return producer.link.run(count, self.context.timeout, "counting unique and limited jobs")
         except AccessRefused:
