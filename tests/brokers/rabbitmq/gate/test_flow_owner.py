@@ -10,7 +10,7 @@ from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.gate import flow_reader, flow_releases, flow_state
 from dibs.brokers.rabbitmq.gate.protocol import LogPart
-from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped
+from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Ended
 from dibs.ledger.job_info import Progress
 from dibs.model.keys import with_keys
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, member
@@ -297,6 +297,26 @@ def test_a_finished_flow_recognises_a_resend_and_is_forgotten_later(server):
     server.run(11)
 
     assert (len(server.log), server.owner.flows.table.count_steps(), len(server.backlog.jobs)) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_new_member_with_the_id_of_a_known_job_gets_its_outcome(server, caplog, has_ended):
+    worker = server.worker()
+    server.send(member("a", enqueued=1))
+    server.run()
+    server.send(member("a", enqueued=1))
+    if has_ended:
+        worker.finish(result=b"7")
+    server.run()
+
+    server.send(member("a", enqueued=2))
+    server.run()
+    worker.finish(result=b"7")
+    server.run()
+
+    written = [(each.enqueued, each.outcome, each.result) for each in server.ledger if isinstance(each, Ended)]
+    assert (written, server.starts) == ([(2, "done", b"7")], ["a"])
+    assert caplog.text.count("the id of a job in a recent flow") == 1
 
 
 def test_a_log_that_is_longer_than_the_prefetch_is_read_before_a_job_starts(server, monkeypatch):

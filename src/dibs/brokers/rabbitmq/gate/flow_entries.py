@@ -16,7 +16,7 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Entry, Replayed
 from dibs.model.message import Message
-from dibs.outcome import Cancelled, Dead
+from dibs.outcome import Cancelled, Dead, Done
 
 #: Milliseconds between two writes of progress.
 _PROGRESS_INTERVAL = 100
@@ -74,7 +74,7 @@ class FlowEntries:
         body = entries.enqueued(message).body
         self._write(Awaiting(step.job, step.version, max(now, self._earliest), False, due=message.due, body=body))
 
-    def end(self, message: Message, outcome: Dead | Cancelled, now: int, *, has_ended: bool = False) -> None:
+    def end(self, message: Message, outcome: Done | Dead | Cancelled, now: int, *, has_ended: bool = False) -> None:
         """Write an end without a run. `has_ended` means that it replaces another end."""
         at = max(now, self._earliest)
         if has_ended:

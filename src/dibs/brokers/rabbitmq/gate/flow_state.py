@@ -21,6 +21,7 @@ from dibs.brokers.flows import records, rules
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import HoldingFlowTable
+from dibs.brokers.rabbitmq.gate.flow_duplicates import Duplicates
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flow_reader import LogReader
 from dibs.brokers.rabbitmq.gate.flow_releases import MemberGate, Releases, member_token
@@ -87,6 +88,7 @@ class FlowState:
         self.table = HoldingFlowTable(database)
         self._entries = FlowEntries(self.table, worker)
         self.releases = Releases(self.table, gate, self._entries, self._bury)
+        self._duplicates = Duplicates(self.table, database)
         self._step = FlowStep()
         #: The rest of the messages that were read.
         self._unapplied: deque[Record] = deque()
@@ -170,6 +172,8 @@ class FlowState:
         if self._has_taken_over:
             self.releases.start(now)
             self._entries.describe(SLICE, now, is_taking_over=False)
+            for call, outcome in self._duplicates.take_ended():
+                self._entries.end(call, outcome, now)
 
     def take_step(self, now: int, *, is_last: bool = False) -> FlowStep:
         """Return the effects so far. `is_last` means that the term ends after them."""
@@ -218,6 +222,7 @@ class FlowState:
             effects = self.table.apply(batch)
             self.releases.add(effects)
             self._entries.add(effects)
+            self._duplicates.add(batch, effects)
             if cancels := self._control.cancels:
                 self._unchecked.update(job for job in effects.before if job in cancels)
 
