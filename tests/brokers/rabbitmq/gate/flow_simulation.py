@@ -115,7 +115,7 @@ class FlowServer(Server):
             (self.request_cancel, step.cancels),
             (self.letters.append, step.letters),
             (self.ledger.append, [entry for entry, _ in step.entries]),
-            (log.ready.append, [*step.to_log, *(step.snapshot.messages if step.snapshot else ())]),
+            (log.ready.append, [*step.to_log, *filter(None, step.snapshot.messages if step.snapshot else ())]),
             (self._acknowledge_up_to, [step.snapshot.tag] if step.snapshot else []),
             (lambda tag: log.held.pop(tag - 1, None), step.spent),
             (lambda size: flows.releases.on_size(size, self.size_limit), filter(None, [step.untried_bytes])),

@@ -145,10 +145,11 @@ class FlowLink:
         channel.check()
         channel.acknowledge(snapshot.tag, ())  # one frame: a part of the old messages could revive ended jobs
 
-    async def _store(self, signals: Iterable[LogPart | Returns]) -> None:
+    async def _store(self, signals: Iterable[LogPart | Returns | None]) -> None:
         envelopes = []
         for signal in signals:
-            envelopes.append(protocol.to_flows(signal, self._names))
+            if signal is not None:
+                envelopes.append(protocol.to_flows(signal, self._names))
             await asyncio.sleep(0)  # heartbeats must go on while a large table is dumped
             if len(envelopes) == _PARTS_IN_FLIGHT:
                 await self._term.store(envelopes)

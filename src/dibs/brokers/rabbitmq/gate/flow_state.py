@@ -21,6 +21,7 @@ from dibs.brokers.flows import records, rules
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import HoldingFlowTable
+from dibs.brokers.rabbitmq.gate.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.flow_duplicates import Duplicates
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flow_reader import LogReader
@@ -46,13 +47,16 @@ REMEMBER = 600_000
 _MAX_REDELIVERIES = 5
 #: The records of one step, and of one page of a snapshot. More would delay heartbeats and orders.
 SLICE = 2000
+#: The records that a snapshot loads at a time. Each may have a large result.
+_DUMPED = 100
 
 
 class Snapshot(NamedTuple):
     """Messages that replace all those up to a delivery tag. Nothing may be applied until they are published."""
 
     tag: int
-    messages: Iterator[LogPart | Returns]
+    #: None marks a pause in long work.
+    messages: Iterator[LogPart | Returns | None]
 
 
 class FlowStep(msgspec.Struct):
@@ -283,12 +287,20 @@ class FlowState:
         self._age, self._most_held, self._snapshot_marker = 0, MIN_HELD, self.log.request_marker()
         return Snapshot(tag, self._dump(unjoined, now - REMEMBER if may_forget else None))
 
-    def _dump(self, unjoined: list[LogPart], finished_before: int | None) -> Iterator[LogPart | Returns]:
+    def _dump(self, unjoined: list[LogPart], finished_before: int | None) -> Iterator[LogPart | Returns | None]:
         yield from unjoined
         while finished_before is not None and (flows := self.table.finished(finished_before, SLICE)):
             self.table.forget(flows, SLICE)
-        for page in self.table.dump(SLICE):
-            yield from self._encode(page)
+            yield None
+        page: list[Record] = []
+        size = 0
+        for more in self.table.dump(min(_DUMPED, SLICE)):
+            page += more
+            size += sum(len(record.data or b"") for record in more)
+            if len(page) >= SLICE or size >= STEP_BYTES:
+                yield from self._encode(page)
+                page, size = [], 0
+        yield from self._encode(page)
         counts = iter(self.releases.returns.items())
         while part := dict(islice(counts, SLICE)):
             yield Returns(part)
