@@ -173,8 +173,12 @@ def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it
             changing.settle(outcomes, "h:1")
             postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 1")
             let_judge(postgres_world)
+            session.membership.lease_end = 0
+            [(began,)] = postgres_world.sql("SELECT clock_timestamp()")
+            postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 hour' WHERE worker = 1")
 
         assert ids(receive(judge, 1)) == [flow[-1].id]
+        assert postgres_world.sql("SELECT beat > %s FROM dibs.dibs_sessions WHERE worker = 1", [began]) == [(True,)]
 
 
 def test_another_clock_of_the_server_does_not_release_a_pending_job(new_clerk):

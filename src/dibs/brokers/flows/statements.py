@@ -19,10 +19,6 @@ _WAITING = "state IN ('pending', 'ready', 'stalled')"
 #: The conditions of dibs_flows_open and dibs_flows_over.
 _OPEN, _OVER = "(unfinished > 0 OR stalled > 0)", "unfinished = 0 AND stalled = 0"
 
-#: A condition for other statements: the job with the id `{}` belongs to a flow that can still advance.
-IS_IN_UNFINISHED_FLOW = """coalesce((
-    SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = {})), 0) > 0"""
-
 # Served by the primary keys.
 STEPS = f"SELECT {STEP} FROM dibs_steps WHERE job {IDS}"
 PAGE = f"SELECT {STEP} FROM dibs_steps WHERE job > ? ORDER BY job LIMIT ?"

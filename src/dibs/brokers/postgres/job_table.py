@@ -225,6 +225,7 @@ class PostgresJobTable(JobTable):
 
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
         """See `JobTable.lock_jobs`."""
+        patience.extend(connection, len(ids))
         return set(connection.execute(_LOCK_JOBS, (list(ids),)).fetchone()[0])
 
     def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:

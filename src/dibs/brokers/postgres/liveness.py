@@ -144,6 +144,11 @@ class Membership:
             self._beat(now)
         return now >= self._next_look and self._look()
 
+    def renew_if_late(self) -> None:
+        """End a long transaction with a heartbeat. Otherwise the worker is taken for dead as soon as it commits."""
+        if (now := time.monotonic()) >= self.lease_end - LEASE / 2:
+            self._beat(now)
+
     def recover_earlier_deaths(self) -> None:
         """Requeue the jobs of workers that died before this one began. A worker that only drains would miss them."""
         self.tend()

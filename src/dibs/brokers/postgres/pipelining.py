@@ -110,10 +110,12 @@ class PipeliningConsumer(SqlConsumer):
     def _settling_in_transaction(self, outcomes: Settled) -> Iterator[Transaction]:
         with super()._settling(outcomes) as changing:
             fan_outs = [outcome for _, outcome in outcomes if isinstance(outcome, FannedOut)]
-            if fan_outs or any(FLOW in each.message.headers for each, _ in outcomes):
+            if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in outcomes):
                 self._connection.execute(_KEEP_WORKER, (self._session.id,))
                 patience.extend(self._connection, sum(len(each.children) for each in fan_outs))
             yield changing
+            if has_flows:
+                self._session.membership.renew_if_late()
 
     @contextmanager
     def _settling_at_once(self) -> Iterator[Transaction]:
