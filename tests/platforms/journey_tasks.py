@@ -15,11 +15,11 @@ IMPORTED_BY = os.getpid()
 
 
 def is_first_run(name):
-    """Leave a mark that has this process's id."""
+    """Leave a mark, and this process's id beside it."""
     if Path(name).exists():
         return False
-    Path(f"{name}.new").write_text(str(os.getpid()))
-    Path(f"{name}.new").rename(name)
+    Path(f"{name}.pid").write_text(str(os.getpid()))
+    Path(name).touch()  # no rename: Windows refuses to open a file while it is being renamed
     return True
 
 

@@ -20,7 +20,7 @@ def hold(project, name):
     """Return a job that is running, and the id of its executor."""
     job = tasks.hold.enqueue(name)
     until(lambda: project.has(name))
-    return job, int((project.folder / name).read_text())
+    return job, int((project.folder / f"{name}.pid").read_text())
 
 
 @pytest.mark.parametrize("broker", ["sqlite", *SERVERS])

@@ -70,7 +70,7 @@ def test_a_worker_reloads_and_prints_to_an_output_that_is_not_utf_8(project):
     worker.wait_for("worker ready", times=2)
     job = project.run("dibs", "enqueue", "tasks:app.say", '"日本"').strip()
 
-    worker.wait_for("changed version: ")
+    worker.wait_for(r"changed version: \u65e5\u672c")
     assert r"\u65e5\u672c" in project.run("dibs", "job", job, PYTHONIOENCODING="cp437")
     worker.press_ctrl_c()
     assert worker.wait() == 0
