@@ -309,6 +309,12 @@ def test_a_result_that_was_not_kept_makes_a_dead_letter_of_the_job_that_needs_it
     assert (letter.id, letter.reason) == (needy.id, "bad-arguments")
     assert member.id in letter.error
     assert "The result is too large." in letter.error
+    until(lambda: not mill.app.drain() and mill.deaths == [needy.id])
+
+    mill.replay(1)
+
+    until(lambda: not mill.app.drain() and mill.deaths == [needy.id] * 2)
+    until(lambda: [each.error for each in mill.letters()] == [letter.error])
 
 
 def test_a_pending_job_shows_its_progress_and_its_links(mill):

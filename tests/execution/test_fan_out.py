@@ -153,9 +153,9 @@ def test_a_filled_in_result_over_the_limit_is_not_kept(app):
 def test_a_job_that_never_got_its_inputs_does_not_run(app, echo):
     message = flows.with_membership(echo.prepare(echo.prepare().output).message, "flow", 1)
 
-    outcome = app._runner().begin(message)
+    outcome = app._runner().begin(flows.release(message, [], 0))
 
-    assert (outcome.reason, "Enqueue its flow again" in outcome.error) == ("bad-arguments", True)
+    assert (outcome.reason, "Enqueue the flow again" in outcome.error) == ("bad-arguments", True)
 
 
 def test_only_a_member_of_a_flow_can_carry_a_result(app, echo):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dibs import Message, MessageTooLarge
 from dibs.model import flows
-from dibs.model.flows import Input, InputEnd, InputUnusable, Membership, Stencil
+from dibs.model.flows import Input, InputEnd, Membership, Stencil
 from dibs.model.headers import MAX_TAGS, TAGS
 from dibs.model.keys import Keys, read_keys, with_keys
 
@@ -98,15 +98,16 @@ def test_nothing_of_a_private_input_is_passed_on():
     ("ends", "text"), [([], "not known"), ([InputEnd("a", "done", None, "Too big.")], "Too big")]
 )
 def test_a_missing_result_is_explained(ends, text):
-    with pytest.raises(InputUnusable, match=text):
-        released(waiting(lambda output, _: [output("a")]), *ends)
+    message = flows.release(waiting(lambda output, _: [output("a")]), ends, 0)
+
+    assert text in flows.problem_of(message)
+    assert flows.inputs_of(message) == []
 
 
 def test_arguments_over_the_limit_are_refused_before_they_are_built():
     message = waiting(lambda output, _: [output("a")] * 100_000)
 
-    with pytest.raises(InputUnusable, match="over 15728640 bytes"):
-        released(message, InputEnd("a", "done", b"1" * 2**20))
+    assert "over 15728640 bytes" in released(message, InputEnd("a", "done", b"1" * 2**20))["problem"]
 
 
 def test_the_size_of_a_flow_counts_after_compression():

@@ -181,17 +181,14 @@ class Runner:
 
 def _without_call(message: Message) -> Outcome | None:
     """Return the outcome of a flow's member whose task must not be called."""
-    from dibs.model.flows import inputs_of, result_of  # noqa: PLC0415 -- only flows need it
+    from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
 
     if (result := result_of(message)) is not None:  # it has fanned out, and its children are done
         if len(result) <= RESULT_BYTES:
             return Done(result)
         return Done(None, describe_too_large(result, is_private=message.is_private)[1])
-    if inputs_of(message):
-        return Dead(
-            "bad-arguments",
-            "The job never got the results of its inputs, so a replay cannot run it. Enqueue its flow again.",
-        )
+    if problem := problem_of(message):
+        return Dead("bad-arguments", clip_error(f"{problem} A replay cannot change this. Enqueue the flow again."))
     return None
 
 

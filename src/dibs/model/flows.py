@@ -29,7 +29,6 @@ __all__ = [
     "MOST_JOBS",
     "Input",
     "InputEnd",
-    "InputUnusable",
     "Membership",
     "Stencil",
     "check_count",
@@ -38,9 +37,11 @@ __all__ = [
     "inputs_of",
     "known_arguments",
     "membership_of",
+    "problem_of",
     "release",
     "result_of",
     "with_membership",
+    "with_problem",
 ]
 
 #: The version of a member when it is enqueued.
@@ -88,8 +89,8 @@ class InputEnd(msgspec.Struct, frozen=True, gc=False):
     detail: str = ""
 
 
-class InputUnusable(Exception):
-    """A job cannot get its arguments. It becomes a dead letter with reason `bad-arguments` and this text."""
+class _Unusable(Exception):
+    """A job cannot get its arguments."""
 
 
 class _Inputs(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -106,6 +107,8 @@ class _Body(msgspec.Struct, frozen=True, omit_defaults=True):
     #: What the task returned, if it fanned out.
     result: msgspec.Raw = msgspec.Raw()
     inputs: _Inputs | None = None
+    #: Why the job did not get its arguments.
+    problem: str = ""
 
 
 class _Ended(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -177,17 +180,36 @@ def inputs_of(message: Message) -> list[Input]:
 def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
     """Return a job whose inputs have ended as an ordinary job. A message without inputs is returned unchanged.
 
+    If a result is missing or the arguments become too large, the job gets a problem instead. See `with_problem`.
+
     Args:
         message: the job as it was enqueued, or as it fanned out.
         ends: at least those of the inputs with `needs_result`, in any order.
         now: in ms since 1970. The job's `delay` counts from here.
-
-    Raises:
-        InputUnusable: a result is missing, or the arguments become too large.
     """
     body = _read(message, b'"inputs"')
     if body is None or (inputs := body.inputs) is None:
         return message
+    due = now + inputs.delay if inputs.delay else message.due
+    try:
+        return replace(message, body=_fill_all(body, inputs, ends), due=due)
+    except _Unusable as error:
+        return with_problem(replace(message, due=due), str(error))
+
+
+def with_problem(message: Message, problem: str) -> Message:
+    """Return a job that its worker buries with reason `bad-arguments` and this text. Its placeholders stay."""
+    body = _read(message, b"{") or _Body()
+    return replace(message, body=msgspec.json.encode(_Body(body.args, body.kwargs, problem=problem)))
+
+
+def problem_of(message: Message) -> str:
+    """Return the text of `with_problem`, or ""."""
+    body = _read(message, b'"problem"')
+    return "" if body is None else body.problem
+
+
+def _fill_all(body: _Body, inputs: _Inputs, ends: Iterable[InputEnd]) -> bytes:
     first, *pieces = _write(body.args, body.kwargs, body.result).split(f'"{_opening(inputs.marker)}'.encode())
     by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
     for piece in pieces:
@@ -198,20 +220,20 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
         parts += value, rest
         size += len(value) + len(rest)
     if size > MOST_BYTES:
-        raise InputUnusable(
+        raise _Unusable(
             f"With the results of its inputs, the job's arguments have over {MOST_BYTES} bytes. Let the inputs store "
             "large values elsewhere and return their names, or combine the results in several levels."
         )
-    return replace(message, body=b"".join(parts), due=now + inputs.delay if inputs.delay else message.due)
+    return b"".join(parts)
 
 
 def _fill(name: bytes, inputs: _Inputs, ends: dict[str, InputEnd]) -> bytes:
     kind, _, position = name.partition(b":")
     if not (position.isdigit() and len(position) < 10) or int(position) >= len(inputs.jobs):
-        raise InputUnusable("A placeholder in the job's body names no input.")
+        raise _Unusable("A placeholder in the job's body names no input.")
     job, flags = inputs.jobs[int(position)]
     if (end := ends.get(job)) is None:
-        raise InputUnusable(f"The end of the input {job} is not known.")
+        raise _Unusable(f"The end of the input {job} is not known.")
     if flags & _IS_PRIVATE:
         reason = end.detail.partition(":")[0] if end.status == "dead" else "The task is private."
         end = InputEnd(job, end.status, None, reason)
@@ -220,7 +242,7 @@ def _fill(name: bytes, inputs: _Inputs, ends: dict[str, InputEnd]) -> bytes:
         kept = () if end.result is None else (msgspec.Raw(end.result),)
         return msgspec.json.encode(_Ended(job, end.status, kept, detail))
     if end.result is None:
-        raise InputUnusable(
+        raise _Unusable(
             f"The job needs the result of the input {job}, which is {end.status} but has none. {detail}".rstrip()
         )
     return end.result

@@ -21,7 +21,7 @@ from dibs.brokers.sql.settlement import Settled
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.job_info import Ending
-from dibs.model.flows import FLOW, InputEnd, InputUnusable, death_detail, membership_of, release
+from dibs.model.flows import FLOW, InputEnd, death_detail, membership_of, release
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, FannedOut, Outcome
 
@@ -130,12 +130,7 @@ class FlowChanges:
         return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
 
     def _release(self, message: Message, ends: Iterable[InputEnd]) -> tuple[Message, rows.JobRow]:
-        try:
-            message = release(message, ends, self._now)
-        except InputUnusable as error:
-            row = rows.to_row(message, "")
-            row.state, row.reason, row.death_error, row.ended = rows.DEAD, "bad-arguments", str(error), self._now
-            return message, row
+        message = release(message, ends, self._now)
         # The time for which it waits for a worker starts now.
         message = replace(message, due=max(message.due or 0, self._now))
         return message, rows.to_row(message, "")

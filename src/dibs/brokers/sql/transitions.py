@@ -454,20 +454,14 @@ class Transaction:
     def _advance(self, effects: Effects) -> None:
         """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
         flows = self._flows()
-        skipped = [step.job for step in effects.skipped]
-        while ids := flows.affected(effects):
+        if ids := flows.affected(effects):
             new = flows.rewrite(self._jobs.take_pending(self._connection, ids), effects)
             self._jobs.insert(self._connection, [row for _, row in new])
             self._jobs.store_bodies(self._connection, [message for message, _ in new])
             released = [message for message, row in new if row.due != PENDING and row.reason is None]
             self._line_up([message.queue for message in released], parking.gated_ids(released))
-            deaths = [_death(message, row) for message, row in new if row.reason is not None]
-            self._announce(deaths)
-            if not (unusable := [event for event in deaths if event.reason != "dependency"]):
-                break
-            effects = flows.end(unusable)
-            skipped += [step.job for step in effects.skipped]
-        if skipped:
+            self._announce([_death(message, row) for message, row in new if row.reason is not None])
+        if skipped := [step.job for step in effects.skipped]:
             self._request_cancels(skipped)
             self._cancel_requested()
 

@@ -40,7 +40,7 @@ class FlowWorker(Worker):
 
 class FlowServer(Server):
     def __init__(self):
-        self.log, self.letters = Queue(), []
+        self.log = Queue()
         self.prefetch, self.size_limit = 65535, None
         super().__init__()
 
@@ -113,7 +113,6 @@ class FlowServer(Server):
         marker = flows.log.take_marker() if self._is_subscribed else None
         phases = [
             (self.request_cancel, step.cancels),
-            (self.letters.append, step.letters),
             (self.ledger.append, [entry for entry, _ in step.entries]),
             (log.ready.append, [*step.to_log, *filter(None, step.snapshot.messages if step.snapshot else ())]),
             (self._acknowledge_up_to, [step.snapshot.tag] if step.snapshot else []),

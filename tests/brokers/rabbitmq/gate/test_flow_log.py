@@ -81,7 +81,7 @@ def test_arguments_above_the_servers_limit_make_a_dead_letter(mill):
 
     with mill.holding(*members) as (consumer, held):
         consumer.settle([(delivery, Done(large_result(300_000), run=a_run())) for delivery in held])
-        mill.has("dead", job)
+    mill.drain("dead", job)
 
     (letter,) = mill.letters()
     assert (letter.message.id, letter.reason) == (job.id, "bad-arguments")

@@ -12,6 +12,7 @@ from dibs.brokers.rabbitmq.gate import flow_reader, flow_releases, flow_state
 from dibs.brokers.rabbitmq.gate.protocol import LogPart
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Ended
 from dibs.ledger.job_info import Progress
+from dibs.model.flows import problem_of
 from dibs.model.keys import with_keys
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, member
 from tests.brokers.rabbitmq.gate.simulation import SKIPPING
@@ -239,7 +240,7 @@ def test_progress_is_written_in_intervals_and_reaches_its_last_value(server):
     [(None, "has none"), (b'"%b"' % (b"x" * 300_000), "at most 280000")],
     ids=["missing", "large"],
 )
-def test_a_job_that_cannot_get_its_arguments_is_one_dead_letter(server, result, cause):
+def test_a_job_that_cannot_get_its_arguments_tells_its_worker_why(server, result, cause):
     server.size_limit = 280_000
     worker = server.worker()
     server.send(*batch(1), member("next", ["flow"]))
@@ -250,10 +251,9 @@ def test_a_job_that_cannot_get_its_arguments_is_one_dead_letter(server, result, 
     server.replace_owner()
     server.run(1)
 
-    ((letter, death),) = server.letters
-    assert (letter.id, death.reason, server.shown("next"), worker.ids) == ("flow", "bad-arguments", "dead", [])
-    assert cause in death.error
-    assert len(letter.body) < 1000
+    assert worker.ids == ["flow"]
+    assert cause in problem_of(worker.message("flow"))
+    assert len(worker.message("flow").body) < 1000
 
 
 @pytest.mark.parametrize("body", [b"", b"text", records.encode([Record("a", "flow", 1, "ready", 0, b"no call")])])

@@ -26,7 +26,6 @@ from dibs.brokers.rabbitmq.gate.flow_state import FlowState, FlowStep, Snapshot
 from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, LogPart, Returns
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.ledger.entries import Cancel
-from dibs.brokers.rabbitmq.queues.batch import dead_letter_batch
 from dibs.brokers.rabbitmq.queues.topology import FLOWS
 from dibs.errors import BrokerError, LedgerUnavailable
 from dibs.model.backoff import Backoff
@@ -83,10 +82,6 @@ class FlowLink:
             with contextlib.suppress(BrokerError, LedgerUnavailable, TimeoutError):  # the orders cancel them too
                 async with asyncio.timeout(_CONTROL_TIMEOUT):
                     await self._topology.write_control(self._connection, [Cancel(step.cancels, now_ms())])
-        for message, death in step.letters:
-            batch = dead_letter_batch(message, death, self._names)
-            await self._topology.ensure(self._connection, batch.queues)
-            await self._term.store(batch.envelopes)
         if self._recorder is not None:
             if changes_outcomes(step.entries):
                 await self._recorder.write(step.entries)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flow_reader import PART_BYTES
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
-from dibs.model.flows import InputUnusable, release
+from dibs.model.flows import release, with_problem
 from dibs.model.message import Message
 
 #: The most due members of one queue in the gate's memory. The others stay in the table.
@@ -64,18 +64,10 @@ class _Run(NamedTuple):
 class Releases:
     """The members between the table and their ends."""
 
-    def __init__(
-        self,
-        table: HoldingFlowTable,
-        gate: MemberGate,
-        entries: FlowEntries,
-        bury: Callable[[Message, str, int], None],
-    ) -> None:
-        """`bury` gets a job that cannot get its arguments, the cause and the time."""
+    def __init__(self, table: HoldingFlowTable, gate: MemberGate, entries: FlowEntries) -> None:
         self._table = table
         self._gate = gate
         self._entries = entries
-        self._bury = bury
         #: The queues that may have ready jobs in the table.
         self._queues: set[str] = set()
         self._runs: dict[str, _Run] = {}
@@ -154,14 +146,10 @@ class Releases:
         """Return the bytes of the jobs' bodies."""
         calls, total = self._table.calls([step.job for step in steps]), 0
         for step in steps:
-            call, problem = calls[step.job], None
-            try:  # one job at a time, because its results may be large
-                message = (
-                    release(call, self._table.ends_of([step.job])[step.job], step.changed) if step.waits else call
-                )
-            except InputUnusable as error:
-                message, problem = call, str(error)
-            total += (size := max(len(message.body), len(call.body)))
+            message = call = calls[step.job]
+            if step.waits:  # one job at a time, because its results may be large
+                message = release(call, self._table.ends_of([step.job])[step.job], step.changed)
+            total += (size := len(message.body))
             if not self._knows_size(size):
                 self._untried[step.job] = step, size
             elif self._size_limit is not None and size > self._size_limit:
@@ -169,9 +157,7 @@ class Releases:
                     f"The job's arguments have {size} bytes; the server accepts at most {self._size_limit}. "
                     "Store large values elsewhere, and pass their names."
                 )
-                self._bury(call if len(call.body) <= self._size_limit else replace(call, body=b""), text, now)
-            elif problem is not None:
-                self._bury(call, problem, now)
+                self._hand_over(step, with_problem(replace(message, body=b""), text), now)
             else:
                 self._hand_over(step, message, now)
         return total

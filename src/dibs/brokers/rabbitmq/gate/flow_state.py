@@ -29,10 +29,8 @@ from dibs.brokers.rabbitmq.gate.flow_releases import MemberGate, Releases, membe
 from dibs.brokers.rabbitmq.gate.protocol import LogPart, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.queues.wire import Death
-from dibs.model.flows import FIRST_VERSION, death_detail
-from dibs.model.message import Message
-from dibs.outcome import Cancelled, Dead
+from dibs.model.flows import FIRST_VERSION
+from dibs.outcome import Cancelled
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -64,7 +62,6 @@ class FlowStep(msgspec.Struct):
 
     #: The ids of running members, for a request in the control stream. Their retries then stop too.
     cancels: list[str] = []
-    letters: list[tuple[Message, Death]] = []
     #: Ledger entries, each with the `reply_to` of its job.
     entries: list[tuple[Entry, object]] = []
     #: Wait for their confirm.
@@ -87,11 +84,10 @@ class FlowState:
         """`name` is the term's name in its markers. `worker` names this process in the ledger."""
         self._control = control
         self._gate = gate
-        self._worker = worker
         self.log = LogReader(name)
         self.table = HoldingFlowTable(database)
         self._entries = FlowEntries(self.table, worker)
-        self.releases = Releases(self.table, gate, self._entries, self._bury)
+        self.releases = Releases(self.table, gate, self._entries)
         self._duplicates = Duplicates(self.table, database)
         self._step = FlowStep()
         #: The rest of the messages that were read.
@@ -255,16 +251,6 @@ class FlowState:
                 ends.append(records.ended(call, "cancelled", now))
             elif not self._control.means(call):
                 self._step.cancels.append(job)
-        self._decide(ends)
-
-    def _bury(self, call: Message, problem: str, now: int) -> None:
-        _log.error("A job cannot get its arguments, and is dead. job=%s task=%s", call.id, call.task)
-        self._step.letters.append((call, Death("bad-arguments", problem, now, self._worker)))
-        self._entries.end(call, Dead("bad-arguments", problem), now)
-        detail = death_detail("bad-arguments", None if call.is_private else problem)
-        self._decide([records.ended(call, "dead", now, detail=detail)])
-
-    def _decide(self, ends: list[Record]) -> None:
         self._unlogged += ends
         self._apply(ends)
 
