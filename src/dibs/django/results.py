@@ -98,7 +98,9 @@ def read_result(declared: Task, alias: str, info: JobInfo) -> Result:
     arguments = (None, None) if call is None else restore_arguments(*call, info.headers)
     result = new_result(task, info.id, info.enqueued_at, *arguments)
     runs = [(run.worker, run.started_at) for run in info.runs]
-    if info.status == "running":
+    if "fan-out" in (outcomes := [run.outcome for run in info.runs]):
+        del runs[outcomes.index("fan-out") + 1 :]  # recording the filled-in result does not call the task
+    elif info.status == "running":
         runs.append((info.worker, info.started_at))
     starts = [project_time(start) for _, start in runs if start is not None] or [None]
     update(

@@ -61,7 +61,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     #: `host:pid` of the worker.
     worker: str | None
     #: "done", "retry", "dead" or "cancelled". "lost" if the worker died. "interrupted" if the worker stopped, or if
-    #: the executor died while it ran several jobs.
+    #: the executor died while it ran several jobs. "fan-out" if the task returned the outputs of other jobs.
     outcome: str
     #: The error with its traceback, if the run failed.
     error: str | None = None

@@ -56,7 +56,7 @@ def test_a_task_fans_out(app, finished):
     app.drain()
 
     assert split.get_result(result.id).return_value == {"parts": [[1, None], [2, None]], "raw": "a"}
-    assert len(finished) == 3
+    assert (len(finished), split.get_result(result.id).attempts) == (3, 1)
 
 
 def test_an_unsupported_value_beside_an_output_is_refused(app):
