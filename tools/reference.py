@@ -205,7 +205,8 @@ def _metrics():
     ready = Family("dibs_worker_ready", "gauge", "1 while the worker is connected and takes jobs.", [])
     groups = {
         "## Jobs\n\nServed by workers, with the labels `queue` and `task`. The counter also has `outcome`: `done`, "
-        "`retry`, `dead` or `cancelled`. Plain messages have the task `(plain)`, and unregistered tasks `(unknown)`. "
+        "`retry`, `dead`, `cancelled` or `fan-out`, which is followed by `done` if the children succeed. "
+        "Plain messages have the task `(plain)`, and unregistered tasks `(unknown)`. "
         "Buckets are powers of two from 1 ms to 70 minutes. Waiting times depend on two hosts' clocks.": (
             OutcomeCounters([]).families()
         ),

@@ -14,7 +14,7 @@ from dibs.metrics.exposition import Family, Sample, render
 from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.tally import OutcomeCounters
 from dibs.model.message import Delivery, Message
-from dibs.outcome import Cancelled, Dead, Done, Outcome, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 
 
 def make(task: str | None = "shop.add", **fields: object) -> Delivery:
@@ -53,6 +53,16 @@ def test_each_kind_of_outcome_is_counted() -> None:
 
     assert [total(kind) for kind in ("done", "retry", "dead", "cancelled")] == [2, 1, 1, 1]
     assert samples["dibs_job_duration_seconds_count queue=mail task=shop.add"] == 4
+
+
+def test_the_run_that_fans_out_is_measured() -> None:
+    delivery = make()
+
+    samples = counted((delivery, FannedOut(delivery.message, (), Run(10_100, 12_100))), (delivery, Done()))
+
+    assert samples["dibs_job_duration_seconds_sum queue=mail task=shop.add"] == 2
+    assert samples["dibs_jobs_total outcome=fan-out queue=mail task=shop.add"] == 1
+    assert samples["dibs_jobs_total outcome=done queue=mail task=shop.add"] == 1
 
 
 def test_what_was_put_off_or_given_back_is_not_counted() -> None:

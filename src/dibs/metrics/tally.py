@@ -10,10 +10,16 @@ from collections.abc import Collection, Iterable
 
 from dibs.metrics.exposition import Family, Sample
 from dibs.model.message import Delivery
-from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 
 #: The outcomes that are counted, by the name that the label has.
-_NAMES: dict[type[Outcome], str] = {Done: "done", RetryIn: "retry", Dead: "dead", Cancelled: "cancelled"}
+_NAMES: dict[type[Outcome], str] = {
+    Done: "done",
+    RetryIn: "retry",
+    Dead: "dead",
+    Cancelled: "cancelled",
+    FannedOut: "fan-out",
+}
 #: The `task` of plain messages, and of jobs whose task the app does not have. No function is named so.
 PLAIN, UNKNOWN = "(plain)", "(unknown)"
 #: Buckets end at powers of two milliseconds, 1 ms to 2^22 ms (70 minutes): a number's place is its length in bits.
