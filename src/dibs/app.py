@@ -677,7 +677,7 @@ class Dibs:
             self._check_and_pass_on(children.extend, messages)
             return children
 
-        return fan_out(message, result, self._with_headers, capture)
+        return fan_out(message, result, self.namespace, self._with_headers, capture)
 
     def _check(self, messages: Sequence[Message]) -> None:
         if (notify := IMPORT_WARNING.get()) is not None:

@@ -382,6 +382,8 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     options: Options | None = None
     #: What `using` set: the names of options, "key", and "tag=NAME" for each tag. A schedule keeps these.
     _own: frozenset[str] = frozenset()
+    #: That of its task's app.
+    _namespace: str = ""
     #: The calls that it waits for.
     _inputs: tuple[Prepared[Any], ...] = ()
     #: The id of the flow in which it was enqueued, or its own id if it was enqueued alone.

@@ -106,11 +106,12 @@ class Task(Generic[P, C, R]):
 
         Raises:
             BadArguments: the call does not fit the function, a value has no JSON form, or a tag is over a limit.
-            BadOption: a key or a tag would contain the `output` or `ended` of another call.
+            BadOption: a key or a tag would contain the `output` or `ended` of another call, or that call belongs to
+                another namespace.
         """
         if (message := self._message(args, kwargs)) is None:
             return self._prepare_waiting(args, kwargs)
-        return Prepared(message, self.options, self._own)
+        return Prepared(message, self.options, self._own, self._namespace)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call. When this returns, the job is stored durably.
@@ -246,7 +247,8 @@ class Task(Generic[P, C, R]):
             message = replace(message, due=None)
         if self._key_rule is not None:
             message = self._key_rule.apply(message, (args, kwargs), received)
-        return Prepared(self._with_tags(message, args, kwargs), self.options, self._own, inputs.calls)
+        message = self._with_tags(message, args, kwargs)
+        return Prepared(message, self.options, self._own, self._namespace, inputs.calls(self._namespace))
 
     def _with_tags(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         if self._tag_headers:

@@ -398,3 +398,17 @@ def test_celerys_names_lead_to_flows(app, echo):
         app.chord([])
     with pytest.raises(TypeError, match=r"using\(after="):
         echo.using(depends_on=1)
+
+
+def test_a_call_of_another_namespace_cannot_be_an_input(app, echo):
+    with closing(Dibs("memory://", namespace="billing")) as billing:
+        call = billing.task(name="echo")(lambda: None).prepare()
+    job = app.task(name="split", retries=0)(lambda: call.output).enqueue()
+
+    with pytest.raises(BadOption, match="namespace 'billing'"):
+        echo.enqueue([call.output])
+    with pytest.raises(BadOption, match="namespace 'billing'"):
+        echo.using(after=call).enqueue()
+    with pytest.raises(JobFailed, match="namespace 'billing'"):
+        result(app, job)
+    assert len(stored(app)) == 1

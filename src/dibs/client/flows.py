@@ -61,7 +61,7 @@ class Batch:
                 force_setattr(call, "_stored_in", flow)
 
 
-def fan_out(message: Message, result: Any, add_headers: Step, send: Step) -> FannedOut:
+def fan_out(message: Message, result: Any, namespace: str, add_headers: Step, send: Step) -> FannedOut:
     """Return the outcome of a job whose result has placeholders. `send` checks the children, but stores nothing.
 
     Raises:
@@ -71,7 +71,7 @@ def fan_out(message: Message, result: Any, add_headers: Step, send: Step) -> Fan
     inputs = Inputs()
     body = inputs.stencil.write(message.body, result=inputs.encode(result))
     own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
-    members = _collect(inputs.calls)
+    members = _collect(inputs.calls(namespace))
     if message.id in members:
         raise BadOption(f"A call in the result of job {message.id!r} has the id of that job. Give it another id=.")
     _check(list(members.values()), None)

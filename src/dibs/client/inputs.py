@@ -31,9 +31,15 @@ class Inputs:
             self._calls[id(call)] = call
             self.stencil.add(call.id, must_succeed=must_succeed)
 
-    @property
-    def calls(self) -> tuple[Prepared[Any], ...]:
-        """The calls in the order of their first use."""
+    def calls(self, namespace: str) -> tuple[Prepared[Any], ...]:
+        """Return the calls in the order of their first use, or raise `BadOption` for one of another namespace."""
+        for call in self._calls.values():
+            if (own := call._namespace) != namespace:  # noqa: SLF001 -- not part of the public interface
+                raise BadOption(
+                    f"Task {call.message.task} has the namespace {own!r}, so a job of the namespace {namespace!r} "
+                    "cannot wait for it. Give both apps one namespace and separate queues, or let the first task "
+                    "enqueue the second."
+                )
         return tuple(self._calls.values())
 
     def encode(self, value: Any) -> bytes:
