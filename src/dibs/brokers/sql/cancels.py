@@ -19,7 +19,7 @@ FIND = """
 SELECT id, state, coalesce(receipt, 0) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
-_REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
+REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _REQUESTED = "SELECT job FROM dibs_cancels"
 # Served by the index of the ids, as there are few requests. The plus signs rule out the indexes of the states.
 END = "DELETE FROM dibs_cancels WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job AND +state = 2)"
@@ -49,7 +49,7 @@ def request(
         if state == RUNNING:
             receipts.append(receipt)
     if requests:
-        connection.executemany(_REQUEST, requests)
+        connection.executemany(REQUEST, requests)
     return {given: answers[job_id] for given, job_id in jobs.items()}, receipts
 
 

@@ -28,12 +28,17 @@ FROM (SELECT seq, started FROM dibs_states WHERE state = 2 AND receipt BETWEEN ?
      AS held, LATERAL (SELECT id, attempt FROM dibs_calls WHERE seq = held.seq LIMIT 1) AS call
 WHERE started IS NOT NULL
 """
+_REQUEST = ByColumns("""
+INSERT INTO dibs_cancels (job, asked)
+SELECT * FROM unnest(CAST(? AS text[]), CAST(? AS bigint[])) ON CONFLICT DO NOTHING
+""")
 _ADD_TAGS = ByColumns("""
 INSERT INTO dibs_tags (job, name, text) SELECT * FROM unnest(CAST(? AS text[]), CAST(? AS text[]), CAST(? AS bytea[]))
 """)
 
 REPLACED = {
     cancels.FIND: _FIND,
+    cancels.REQUEST: _REQUEST,
     cancels.END: _END,
     cancels.HELD: _HELD,
     runs.ADD_LOST: _ADD_LOST,
