@@ -7,9 +7,8 @@ from typing import Any
 
 import msgspec
 
-from dibs import Ended
 from dibs.current import current_job
-from dibs.job import Prepared
+from dibs.job import Ended, Prepared
 from dibs.outcome import Bury, Retry
 from dibs.tools.chaos.flow_plan import Step, fan_id, next_id, result_of, step_ids
 from dibs.tools.chaos.tasks import EVENTS, PLAIN, PULSE, SOON, app, die_once, plain_app, recorded
