@@ -221,7 +221,8 @@ class _Trial:
             PlannedJob("async", 0.0, "", None, 0 if self._plan.limits else None),
         ):
             task, args = gated_call_of(order)
-            task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY).enqueue(*args)
+            after = [task.prepare(*args)] if self._plan.has_flows else []
+            task.using(id=f"{self._account.first}-{order.kind}", delay=LONGEST_DELAY, after=after).enqueue(*args)
         self._fleet.start_workers()
         deadline = time.monotonic() + _START_TIMEOUT
         while not (self._account.ready >= WORKERS.keys() and self._account.firsts >= len(_QUEUES)):
