@@ -122,7 +122,6 @@ def test_a_ready_job_follows_its_inputs_until_it_is_taken(holding):
 
     assert (taken.job, taken.changed, jobs(replay.pending)) == ("early", 50, ["late"])
     assert holding.count_waiting() == {("pending", "q"): 1, ("ready", "q"): 1}
-    assert jobs(holding.waiting("q", "pending", 5)) == ["late"]
 
 
 def test_results_beyond_the_limit_are_not_read(table, monkeypatch):

@@ -66,7 +66,6 @@ WHERE edge.input = ? AND step.job = edge.job ORDER BY edge.job
 
 # Served by dibs_steps_waiting. Only RabbitMQ's owner leaves jobs ready.
 READY = f"SELECT {STEP} FROM dibs_steps WHERE state = 'ready' AND {_WAITING} AND queue = ? ORDER BY rowid LIMIT ?"
-WAITING = f"SELECT {STEP} FROM dibs_steps WHERE state = ? AND {_WAITING} AND queue = ? LIMIT ?"
 COUNT_WAITING = f"SELECT state, queue, count(*) FROM dibs_steps WHERE {_WAITING} GROUP BY state, queue"
 
 # Served by dibs_flows_over and dibs_steps_of.

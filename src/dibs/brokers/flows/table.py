@@ -132,10 +132,6 @@ class HoldingFlowTable(FlowTable):
         """Return the messages of those jobs that no record has ended. Raise `ValueError` if one is invalid."""
         return {job: read_call(call) for job, call in self._connection.execute(statements.CALLS, (listed(jobs),))}
 
-    def waiting(self, queue: str, state: Waiting, most: int) -> list[Step]:
-        """Return at most `most` jobs of a queue that are not released."""
-        return [Step(*row) for row in self._connection.execute(statements.WAITING, (state, queue, most))]
-
     def count_waiting(self) -> dict[tuple[Waiting, str], int]:
         """Count the jobs that are not released, by state and queue. It reads an index entry for each."""
         return {(state, queue): count for state, queue, count in self._connection.execute(statements.COUNT_WAITING)}
