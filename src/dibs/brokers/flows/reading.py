@@ -20,6 +20,7 @@ from dibs.brokers.flows.contract import (
 )
 from dibs.brokers.flows.rules import SEEN, State, Step, status_of
 from dibs.brokers.tables.connection import Connection
+from dibs.ledger.job_info import Status
 from dibs.model.flows import MOST_BYTES, InputEnd
 
 _URGENCY = {"dead": 0, "cancelled": 1, "pending": 2, "ready": 2, "done": 3}
@@ -95,7 +96,7 @@ def links(connection: Connection, job: str) -> Links | None:
 
 def _neighbours(rows: list[tuple[str, str, State]]) -> Neighbours:
     jobs = [LinkedJob(job, task, status_of(state)) for job, task, state in rows]
-    counts = Counter((job.task, job.status) for job in jobs)
+    counts = Counter[tuple[str, Status]]((job.task, job.status) for job in jobs)
     return Neighbours(
         [Count(task, status, number) for (task, status), number in sorted(counts.items())],
         nsmallest(MOST_LISTED, jobs, key=lambda job: _URGENCY[job.status]),
