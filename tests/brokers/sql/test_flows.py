@@ -1,12 +1,13 @@
 """What the SQL broker adds to flows: exact counts, taken ids, pruning, moves, and catching up."""
 
 import sqlite3
+import tracemalloc
 from contextlib import closing
 
 import pytest
 
 from dibs import Dibs, Done, JobExists
-from dibs.brokers.sql import pruner
+from dibs.brokers.sql import flows, pruner
 from dibs.brokers.sqlite import repairs
 from dibs.outcome import FannedOut
 from dibs.tools.move.mover import Mover
@@ -187,3 +188,22 @@ def test_a_page_of_the_comparison_sorts_nothing_and_scans_no_table(local, tmp_pa
     assert "dibs_steps_of (flow=? AND rowid>?)" in plan
     assert "SCAN" not in plan
     assert "TEMP B-TREE" not in plan
+
+
+def test_a_result_that_many_jobs_need_is_not_copied_for_all_at_once(local, monkeypatch):
+    monkeypatch.setattr(flows, "_RELEASED_AT_ONCE", 2)
+    size, count = 200_000, 60
+    length = local.app.task(name="length")(lambda text: text.count("x"))
+    source = length.prepare("")
+    job = local.total.enqueue([length.prepare(source.output).output for _ in range(count)])
+
+    with local.holding(source) as (consumer, (held,)):
+        tracemalloc.start()
+        try:
+            consumer.settle([(held, Done(b'"%b"' % (b"x" * size)))])
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+
+    assert peak < size * count / 2
+    assert local.result(job) == size * count

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from dibs.brokers.flows import records
+from dibs.brokers.flows.contract import Cause
 from dibs.brokers.flows.records import Record
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.flows.update import Effects
@@ -24,6 +25,9 @@ from dibs.ledger.job_info import Ending
 from dibs.model.flows import FLOW, InputEnd, death_detail, membership_of, release
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, FannedOut, Outcome
+
+#: The jobs that are filled in and stored together. Each gets its own copy of a result, which may be large.
+_RELEASED_AT_ONCE = 200
 
 # Served by the primary key. It inserts nothing, or fails as the insertion of a job with a taken id does.
 _REFUSE_KNOWN = "INSERT INTO dibs_steps SELECT * FROM dibs_steps WHERE job IN (SELECT value FROM json_each(?))"
@@ -79,26 +83,14 @@ class FlowChanges:
                 found.append(records.following(job_id, "dead", now, detail=detail))
         return self.table.apply(found)
 
-    def rewrite(self, taken: Sequence[rows.JobRow], effects: Effects) -> list[tuple[Message, rows.JobRow]]:
-        """Return the new rows of `affected` jobs. The messages have the queues' stored names."""
-        ends = self.table.ends_of([step.job for step in effects.ready if step.waits])
+    def rewrite(self, taken: Sequence[rows.JobRow], effects: Effects) -> Iterator[list[tuple[Message, rows.JobRow]]]:
+        """Yield pages with the new rows of `affected` jobs. The messages have the queues' stored names."""
+        ready = {step.job for step in effects.ready}
         causes = {step.job: cause for step, cause in effects.stalled}
-        new = []
-        for old in taken:
-            message = pending.restore(rows.to_message(old, old.queue))
-            if old.id in ends:
-                new.append(self._release(message, ends[old.id]))
-                continue
-            row = rows.to_row(message := pending.hold(message), "")
-            if (cause := causes.get(old.id)) is not None:
-                row.due, row.reason, row.death_error, row.ended = (
-                    queries.STALLED,
-                    "dependency",
-                    cause.error,
-                    self._now,
-                )
-            new.append((message, row))
-        return new
+        for start in range(0, len(taken), _RELEASED_AT_ONCE):
+            page = taken[start : start + _RELEASED_AT_ONCE]
+            ends = self.table.ends_of([old.id for old in page if old.id in ready])
+            yield [self._rewrite(old, ends, causes.get(old.id)) for old in page]
 
     @staticmethod
     def affected(effects: Effects) -> list[str]:
@@ -129,11 +121,19 @@ class FlowChanges:
         used = {*taken, *repeated, *self.table.steps(children)}
         return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
 
-    def _release(self, message: Message, ends: Iterable[InputEnd]) -> tuple[Message, rows.JobRow]:
-        message = release(message, ends, self._now)
-        # The time for which it waits for a worker starts now.
-        message = replace(message, due=max(message.due or 0, self._now))
-        return message, rows.to_row(message, "")
+    def _rewrite(
+        self, old: rows.JobRow, ends: Mapping[str, list[InputEnd]], cause: Cause | None
+    ) -> tuple[Message, rows.JobRow]:
+        message = pending.restore(rows.to_message(old, old.queue))
+        if old.id in ends:
+            message = release(message, ends[old.id], self._now)
+            # The time for which it waits for a worker starts now.
+            message = replace(message, due=max(message.due or 0, self._now))
+            return message, rows.to_row(message, "")
+        row = rows.to_row(message := pending.hold(message), "")
+        if cause is not None:
+            row.due, row.reason, row.death_error, row.ended = queries.STALLED, "dependency", cause.error, self._now
+        return message, row
 
     def _to_record(self, event: JobEnded, done: Done | None) -> Record:
         now = self._stored_now

@@ -455,12 +455,18 @@ class Transaction:
         """Release, stall, revive or cancel the jobs whose inputs have changed. Their flows must be locked."""
         flows = self._flows()
         if ids := flows.affected(effects):
-            new = flows.rewrite(self._jobs.take_pending(self._connection, ids), effects)
-            self._jobs.insert(self._connection, [row for _, row in new])
-            self._jobs.store_bodies(self._connection, [message for message, _ in new])
-            released = [message for message, row in new if row.due != PENDING and row.reason is None]
-            self._line_up([message.queue for message in released], parking.gated_ids(released))
-            self._announce([_death(message, row) for message, row in new if row.reason is not None])
+            queues: list[str] = []
+            gated: list[str] = []
+            deaths: list[JobEnded] = []
+            for new in flows.rewrite(self._jobs.take_pending(self._connection, ids), effects):
+                self._jobs.insert(self._connection, [row for _, row in new])
+                self._jobs.store_bodies(self._connection, [message for message, _ in new])
+                released = [message for message, row in new if row.due != PENDING and row.reason is None]
+                queues += [message.queue for message in released]
+                gated += parking.gated_ids(released)
+                deaths += [_death(message, row) for message, row in new if row.reason is not None]
+            self._line_up(queues, gated)
+            self._announce(deaths)
         if skipped := [step.job for step in effects.skipped]:
             self._request_cancels(skipped)
             self._cancel_requested()
