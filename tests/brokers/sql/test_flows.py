@@ -190,6 +190,33 @@ def test_a_page_of_the_comparison_sorts_nothing_and_scans_no_table(local, tmp_pa
     assert "TEMP B-TREE" not in plan
 
 
+def forget_member(mill, job_id):
+    """Leave a cancelled step with this id, and no job."""
+    mill.total.enqueue([mill.number.using(id=job_id).prepare(1).output])
+    assert mill.app.broker.purge("default", state="ready") == 1
+
+
+def test_a_plain_job_with_the_id_of_a_remembered_member_cannot_fan_out(mill):
+    forget_member(mill, "one")
+    job = mill.tree.using(id="one").enqueue(0)
+
+    mill.app.drain()
+
+    assert (job.status(), mill.ran("number")) == ("dead", [])
+    assert "one is already in use" in job.info().error
+    assert mill.app.broker.flows.summary().unfinished_jobs == 0
+
+
+def test_the_replay_of_a_plain_job_does_not_revive_a_member_with_its_id(mill):
+    forget_member(mill, "one")
+    mill.broken = {1}
+    mill.drain("dead", mill.number.using(id="one").enqueue(1))
+
+    mill.replay(1)
+
+    assert mill.app.broker.flows.summary().unfinished_jobs == 0
+
+
 def test_a_result_that_many_jobs_need_is_not_copied_for_all_at_once(local, monkeypatch):
     monkeypatch.setattr(flows, "_RELEASED_AT_ONCE", 2)
     size, count = 200_000, 60

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Literal
 
 from msgspec.structs import replace
 
@@ -58,13 +59,13 @@ class FlowChanges:
         done = {delivery.message.id: outcome for delivery, outcome in outcomes if isinstance(outcome, Done)}
         return self.table.apply([self._to_record(event, done.get(event.id)) for event in events])
 
-    def replay(self, ids: Iterable[str]) -> Effects:
+    def replay(self, ids: Collection[str]) -> Effects:
         """Record that the members among these dead letters run again."""
-        return self.table.apply([records.following(job_id, "ready", self._stored_now) for job_id in ids])
+        return self._follow_letters(ids, "ready")
 
-    def drop(self, ids: Iterable[str]) -> Effects:
+    def drop(self, ids: Collection[str]) -> Effects:
         """Record that the members among these dead letters are deleted."""
-        return self.table.apply([records.following(job_id, "cancelled", self._stored_now) for job_id in ids])
+        return self._follow_letters(ids, "cancelled")
 
     def catch_up(self, ids: Collection[str]) -> Effects:
         """Record the state in the rows of these members, where it differs. A missing row counts as cancelled."""
@@ -110,16 +111,27 @@ class FlowChanges:
         return {member.flow for member in map(membership_of, distinct.values()) if member is not None}
 
     def refuse_ids(self, outcomes: Settled, children: Sequence[str], taken: Collection[str]) -> Settled | None:
-        """Turn each fan-out into a failure if the id of one of its children is in use. None if no id is.
+        """Turn each fan-out into a failure if an id that it adds to a flow is in use. None if no id is.
 
         Args:
             outcomes: one batch.
-            children: the ids that its fan-outs add.
+            children: the ids of the new jobs.
             taken: those of them that a job has.
         """
         repeated = [job_id for job_id, count in Counter(children).items() if count > 1]
-        used = {*taken, *repeated, *self.table.steps(children)}
+        # A plain job may have taken the id of a member whose row is gone.
+        plain = [
+            each.message.id
+            for each, outcome in outcomes
+            if isinstance(outcome, FannedOut) and FLOW not in each.message.headers
+        ]
+        used = {*taken, *repeated, *self.table.steps([*children, *plain])}
         return [(delivery, _refuse(outcome, used)) for delivery, outcome in outcomes] if used else None
+
+    def _follow_letters(self, ids: Collection[str], state: Literal["ready", "cancelled"]) -> Effects:
+        # A step in another state can be that of an earlier job with the same id.
+        dead = [step.job for step in self.table.steps(ids).values() if step.state == "dead"]
+        return self.table.apply([records.following(job_id, state, self._stored_now) for job_id in dead])
 
     def _rewrite(
         self, old: rows.JobRow, ends: Mapping[str, list[InputEnd]], cause: Cause | None
@@ -148,10 +160,12 @@ class FlowChanges:
 
 
 def _refuse(outcome: Outcome, used: Collection[str]) -> Outcome:
-    if not isinstance(outcome, FannedOut) or not (ids := [each.id for each in outcome.children if each.id in used]):
+    if not isinstance(outcome, FannedOut):
+        return outcome
+    if not (ids := [each.id for each in (*outcome.children, outcome.message) if each.id in used]):
         return outcome
     error = (
-        f"The task returned the output of a call whose id {ids[0]} is already in use. None of its calls was "
-        "enqueued. Give the call another id, or none."
+        f"The task returned the output of a call, but the id {ids[0]} is already in use by another job or in an "
+        "earlier flow. None of its calls was enqueued. Choose another id, or none."
     )
     return Dead("failed", error, run=outcome.run)
