@@ -116,7 +116,7 @@ class FlowServer(Server):
             (self.ledger.append, [entry for entry, _ in step.entries]),
             (log.ready.append, [*step.to_log, *filter(None, step.snapshot.messages if step.snapshot else ())]),
             (self._acknowledge_up_to, [step.snapshot.tag] if step.snapshot else []),
-            (lambda tag: log.held.pop(tag - 1, None), step.spent),
+            (lambda tag: log.held.pop(tag - 1), step.spent),  # the server refuses a second acknowledgement
             (lambda size: flows.releases.on_size(size, self.size_limit), filter(None, [step.untried_bytes])),
             (log.ready.append, filter(None, [marker])),
             (bool, [None] * (step.next_at is not None)),

@@ -9,7 +9,7 @@ import pytest
 from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.gate import flow_reader, flow_releases, flow_state
-from dibs.brokers.rabbitmq.gate.protocol import LogPart
+from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Dropped, Ended
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import problem_of
@@ -338,6 +338,21 @@ def test_a_log_that_is_longer_than_the_prefetch_is_read_before_a_job_starts(serv
     server.drain()
 
     assert server.starts == ["flow0", "flow"]
+
+
+def test_a_marker_that_a_snapshot_replaces_is_not_acknowledged_again(server):
+    server.run()
+    flows = server.owner.flows
+    flows.on_log(97, Marker("former"))
+    flows.on_log(98, records.encode([]))
+    flows.on_log(99, Marker("former"))
+    flows.read()
+    for _ in range(flow_state.SNAPSHOT_AFTER):
+        flows.tick()
+
+    step = flows.take_step(server.now)
+
+    assert (step.snapshot.tag, step.spent) == (98, [99])
 
 
 def test_redeliveries_cause_a_snapshot_before_a_policys_delivery_limit(server):

@@ -109,6 +109,7 @@ class LogReader:
         if self.is_ready:
             self._parts.clear()
         tag, self.last_tag, self.held = self.last_tag, 0, 0
+        self._markers = [each for each in self._markers if each > tag]  # a second acknowledgement closes the channel
         return tag, [part for parts in self._parts.values() for part in parts.values()]
 
     def _join(self, part: LogPart) -> bytes | None:
