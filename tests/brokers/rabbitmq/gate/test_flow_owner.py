@@ -141,6 +141,21 @@ def test_a_delay_counts_from_the_last_input_whatever_the_owner(server):
     assert (early, worker.message("b").due) == ([], ended + 60_000)
 
 
+@pytest.mark.parametrize("skew", [0, 60_000])
+def test_a_released_job_waits_for_a_worker_since_the_end_of_its_last_input(server, skew):
+    worker = server.worker()
+    server.send(member("a"), member("b", ["a"]))
+    server.run()
+    server.now += 50_000
+    ended = server.now
+
+    server.write(records.ended(worker.message("a"), "done", ended + skew, result=b"1"))
+    worker.finish()
+    server.run()
+
+    assert ended <= (worker.message("b").due or 0) <= server.now
+
+
 def test_only_a_window_of_due_members_is_in_memory_but_all_are_counted_and_purged(server, monkeypatch):
     monkeypatch.setattr(flow_releases, "WINDOW", 4)
     monkeypatch.setattr(flow_releases, "_PAGE", 2)

@@ -166,6 +166,8 @@ class Releases:
         token = member_token(step, message)
         run = self._runs[step.job] = _Run(token, step.queue if (message.due or 0) <= now else None)
         self._windows[run.window] += 1
+        if step.waits and (message.due or 0) <= now:  # the time for which it waits for a worker starts at the release
+            message = replace(message, due=max(message.due or 0, min(step.changed, now)))
         if step.inputs:
             self._entries.release(step, message, now)
         if token in self.returns:
