@@ -216,3 +216,20 @@ def test_a_move_leaves_the_dead_letters_that_a_flow_waits_for(mill):
 
     assert flaws[over.id] is None
     assert "Replay or drop it" in flaws[awaited.id]
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_reused_id_gets_the_outcome_of_the_job_that_has_it(mill, has_ended):
+    def enqueue(value):
+        return mill.total.using(id="sum").enqueue([mill.number.prepare(value).output])
+
+    first = enqueue(1)
+    if has_ended:
+        mill.result(first)
+    later = now_ms() // 1000 + 1  # the ledger tells two jobs with one id apart by the second of their enqueue
+    until(lambda: now_ms() // 1000 >= later)
+
+    second = enqueue(2)
+
+    until(lambda: mill.app.drain() is None or len(mill.ran("number")) == 2)
+    assert (mill.result(second), len(mill.ran("total"))) == (1, 1)

@@ -334,6 +334,19 @@ def test_a_new_member_with_the_id_of_a_known_job_gets_its_outcome(server, caplog
     assert caplog.text.count("the id of a job in a recent flow") == 1
 
 
+def test_two_members_with_one_id_that_are_read_together_both_get_the_outcome(server):
+    server.run()
+    server.send(member("a", enqueued=1))
+    server.send(member("a", enqueued=2))
+    worker = server.worker()
+    server.run(1)
+
+    worker.finish(result=b"7")
+    server.run()
+
+    assert [(each.enqueued, each.result) for each in server.ledger if isinstance(each, Ended)] == [(2, b"7")]
+
+
 def test_a_log_that_is_longer_than_the_prefetch_is_read_before_a_job_starts(server, monkeypatch):
     monkeypatch.setattr(flow_state, "MAX_HELD", 8)
     monkeypatch.setattr(flow_state, "SLICE", 100)

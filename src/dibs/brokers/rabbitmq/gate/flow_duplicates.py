@@ -35,17 +35,21 @@ class Duplicates:
     def add(self, applied: Sequence[Record], effects: Effects) -> None:
         """Find the new members among these records that the table has ignored. A resend is not a new member."""
         self._unchecked.update(self._calls.keys() & effects.before.keys())
-        new = {each.job: each for each in applied if each.version == FIRST_VERSION and each.state not in SEEN}
-        if not (ignored := new.keys() - effects.before.keys()):
+        new: dict[str, Record] = {}
+        for record in applied:
+            if record.version == FIRST_VERSION and record.state not in SEEN:
+                first = new.setdefault(record.job, record)
+                if first.data != record.data and (call := _call(record)).enqueued != _call(first).enqueued:
+                    self._keep(call)
+        # The end of an input among these records may have changed the job that has the id.
+        if not (ignored := {job for job in new if effects.before.get(job, "unchanged") is not None}):
             return
         stored = self._table.calls(ignored)
         for job, step in self._table.steps(ignored).items():
-            call = read_call(new[job].data or b"")
+            call = _call(new[job])
             is_other = call.enqueued != stored[job].enqueued if job in stored else new[job].at > step.changed
             if is_other:
-                _log.warning("A job has the id of a job in a recent flow, and gets its outcome. job=%s", job)
-                self._calls[job] = call
-                self._unchecked.add(job)
+                self._keep(call)
 
     def take_ended(self) -> Iterator[tuple[Message, Done | Dead | Cancelled]]:
         """Yield each call whose job has ended, with the outcome."""
@@ -65,3 +69,14 @@ class Duplicates:
                     yield self._calls.pop(job), Cancelled()
                 case None:
                     pass
+
+    def _keep(self, call: Message) -> None:
+        """Keep the newest call with an id. The ledger shows only that one."""
+        if call.id not in self._calls or (call.enqueued or 0) > (self._calls[call.id].enqueued or 0):
+            _log.warning("A job has the id of a job in a recent flow, and gets its outcome. job=%s", call.id)
+            self._calls[call.id] = call
+            self._unchecked.add(call.id)
+
+
+def _call(record: Record) -> Message:
+    return read_call(record.data or b"")
