@@ -43,3 +43,24 @@ def test_flows_that_no_worker_can_advance_are_reported(shared_world):
     assert found(scene)["flows-unread"].severity == "problem"
     assert found(replace(scene, workers=workers))["workers-too-old"].what.endswith("flows: old:1 (0.2.0).")
     assert "flows-large" in found(replace(scene, flows=FlowSummary(unfinished_jobs=500_001)))
+
+
+@pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
+def test_a_member_that_waits_at_the_gate_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
+    def is_seen():
+        consumer.show(snapshot("new:1"))
+        scenes.append(scene := look(app.url, app.declared(), namespace=app.namespace))
+        return scene.workers and not scene.flows.unread and waiter.id in {job.id for job in scene.waiting}
+
+    scenes = []
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.gate.flow_releases.WINDOW", 1)
+    with open_app(shared_world) as app:
+        mill = Mill(app)
+        first, waiter = mill.number.prepare(1), mill.number.prepare(2)
+        mill.total.enqueue([first.output])
+        with mill.holding(first) as (consumer, _):
+            mill.total.enqueue([waiter.output])
+            until(is_seen)
+
+    assert scenes[-1].stuck == []

@@ -16,6 +16,7 @@ from dibs.errors import AccessRefused, BrokerError
 from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
+from dibs.model.headers import FLOW
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
@@ -81,9 +82,10 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     unread: tuple[int, int] | None = None
 
     def may_be_gated(self, job: JobInfo) -> bool:
-        """Tell whether a job may be waiting for a key or a limit."""
-        is_unread = bool(self.gate.unread or self.flows.unread)
-        return is_unread or any(job.task in limit.tasks for limit in self.gate.limits)
+        """Tell whether a job may be waiting for a key or a limit, or on RabbitMQ behind other members of flows."""
+        if self.facts.rabbitmq is not None and FLOW in job.tags:
+            return True
+        return bool(self.gate.unread) or any(job.task in limit.tasks for limit in self.gate.limits)
 
     def command(self, name: str, /, *arguments: object, **options: object) -> str:
         """Return a command of dibs for the broker that was examined."""
@@ -242,7 +244,7 @@ def _ask_overdue(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
     server, facts = scene.facts.rabbitmq, scene.facts
     if server is None or not facts.has_jobs or scene.unread or scene.troubles or scene.gate.unread or server.alarm:
         return scene
-    if scene.flows.unread:  # these jobs are in the ledger, and no queue counts them yet
+    if scene.flows.unread or not scene.flows.has_reader:  # members are in the ledger, and no queue counts them yet
         return scene
     if any(denial.name.startswith(f"{server.prefix}dibs.gate") for denial in server.denials):
         return scene
