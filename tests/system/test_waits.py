@@ -1,5 +1,7 @@
 """A long wait ends at its timeout, and Ctrl-C interrupts it."""
 
+import ctypes
+import runpy
 import signal
 import sys
 import threading
@@ -10,6 +12,7 @@ import pytest
 
 from dibs.job import _is_done
 from dibs.system.waits import slices
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("timeout", [0, 0.05, 3])
@@ -37,3 +40,17 @@ if sys.platform == "win32":
 
         rescue.cancel()
         assert not result.done()
+
+    def test_a_signal_is_delivered_on_a_python_that_hides_the_event_of_its_sleep(monkeypatch):
+        from dibs.system.windows import signals
+
+        monkeypatch.setattr(ctypes, "pythonapi", ctypes.PyDLL("kernel32"))
+        handled = []
+        former = signal.signal(signals.WAKING, lambda number, _: handled.append(number))
+        try:
+            runpy.run_path(signals.__file__)["deliver"](signals.WAKING)
+            until(lambda: handled)
+        finally:
+            signal.signal(signals.WAKING, former)
+
+        assert handled == [signals.WAKING]

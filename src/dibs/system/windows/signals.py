@@ -13,7 +13,7 @@ import os
 import signal
 import sys
 from _thread import start_new_thread  # bound before gevent can patch it
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
 
 assert sys.platform == "win32"
@@ -33,7 +33,10 @@ _create_event = declare("CreateEventW", HANDLE, LPVOID, BOOL, BOOL, LPCWSTR)
 _open_event = declare("OpenEventW", HANDLE, DWORD, BOOL, LPCWSTR)
 _set_event = declare("SetEvent", BOOL, HANDLE)
 #: Returns the event on which `time.sleep` waits in the main thread. Python sets it only for SIGINT.
-_sleep_event = ctypes.PYFUNCTYPE(HANDLE)(("_PyOS_SigintEvent", ctypes.pythonapi))
+#: CPython 3.11 to 3.14 export this private function. Without it, a handler runs only after the sleep.
+_sleep_event = None
+with suppress(AttributeError):
+    _sleep_event = ctypes.PYFUNCTYPE(HANDLE)(("_PyOS_SigintEvent", ctypes.pythonapi))
 
 
 @functools.cache
@@ -70,7 +73,8 @@ def _event_name(pid: int, number: int) -> str:
 def deliver(number: int) -> None:
     """Have this signal's handler run on the main thread, if there is a handler."""
     _thread.interrupt_main(signal.Signals(number))
-    _set_event(_sleep_event())
+    if _sleep_event is not None:
+        _set_event(_sleep_event())
 
 
 def wake_thread(thread: int) -> None:
