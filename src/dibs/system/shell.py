@@ -22,6 +22,8 @@ class PosixShell:
     comment = "  # "
     #: The program that removes a file.
     remove = "rm"
+    #: Whether a pipeline can use `sed`.
+    has_sed = True
 
     def join(self, words: Sequence[str]) -> str:
         """Return a command line that passes exactly these words. It has no control characters."""
@@ -41,6 +43,7 @@ class CommandPrompt(PosixShell):
 
     comment = "  & rem "
     remove = "del"
+    has_sed = False
 
     def quote(self, word: str) -> str:
         """Return one argument."""
@@ -53,6 +56,8 @@ class CommandPrompt(PosixShell):
 
 class PowerShell(PosixShell):
     """PowerShell 7.3 and later."""
+
+    has_sed = False
 
     def join(self, words: Sequence[str]) -> str:
         """Return a command line. A quoted program needs the call operator."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import sqlite3
@@ -19,6 +20,7 @@ import pytest
 from dibs.brokers import connect
 from dibs.brokers.sqlite import diagnostics
 from dibs.model.url import of_file
+from dibs.system.shell import CommandPrompt, PosixShell, WindowsPowerShell
 from dibs.tools.doctor.finding import Finding
 from tests.support.rooted import as_root
 from tests.support.waiting import job, receive, until
@@ -337,7 +339,17 @@ def test_rows_in_a_state_that_there_is_not_are_counted(world: SqliteWorld) -> No
     assert "strange-rows" not in findings(world)
 
 
-def test_damage_is_found_by_a_deep_look(world: SqliteWorld) -> None:
+def follow_without_sed(advice: str, folder: Path) -> None:
+    dump, load = re.fullmatch(r"([^|]*)  # .* ROLLBACK to COMMIT .* run (.*), and .*", advice).groups()
+    subprocess.run(dump, shell=True, check=False, cwd=folder)
+    start, _, end = (folder / "saved.sql").read_bytes().rpartition(b"ROLLBACK")
+    (folder / "saved.sql").write_bytes(start + b"COMMIT" + end)
+    subprocess.run(load, shell=True, check=True, cwd=folder)
+
+
+@pytest.mark.parametrize("shell", [PosixShell, CommandPrompt, WindowsPowerShell])
+def test_damage_is_found_by_a_deep_look(world: SqliteWorld, shell, monkeypatch, tmp_path) -> None:
+    monkeypatch.setattr("dibs.tools.doctor.file.user_shell", shell)
     world.open().send([job("mail", bytes(3000)) for _ in range(300)])
     world.restart()
     with world.path.open("r+b") as file:
@@ -346,7 +358,10 @@ def test_damage_is_found_by_a_deep_look(world: SqliteWorld) -> None:
 
     assert "damaged" not in findings(world)
     told = findings(world, is_deep=True)["damaged"]
-    subprocess.run(told.mend, shell=True, check=True)
+    if shell is PosixShell:
+        subprocess.run(told.mend, shell=True, check=True)
+    else:
+        follow_without_sed(told.mend, tmp_path)
     Path(f"{world.path}.saved").replace(world.path)
 
     assert told.severity == "problem"

@@ -256,6 +256,17 @@ def _rows(store: StoreFacts) -> Iterator[Finding]:
             severity="problem",
             what=f"{store.path} is damaged: {'; '.join(store.damage)[:300]}",
             why="Jobs in the damaged part cannot be read and may be lost.",
-            mend=f"sqlite3 {shell(store.path)} .dump | {_GO_ON} | sqlite3 {shell(store.path + '.saved')}"
-            "  # first stop all processes and make a backup; afterwards replace the file with the .saved one",
+            mend=_salvage(store.path),
         )
+
+
+def _salvage(path: str) -> str:
+    """Return how to copy the readable rows of a damaged file to a new one."""
+    dump, load = shell("sqlite3", path), shell("sqlite3", f"{path}.saved")
+    first, last = "first stop all processes and make a backup", "replace the file with the .saved one"
+    if user_shell().has_sed:
+        return f"{dump} .dump | {_GO_ON} | {load}  # {first}; afterwards {last}"
+    return (
+        f'{dump} ".once saved.sql" .dump  # {first}; afterwards change ROLLBACK to COMMIT in the last line of '
+        f'saved.sql, run {load} ".read saved.sql", and {last}'
+    )
