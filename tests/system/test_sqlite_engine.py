@@ -13,6 +13,7 @@ from dibs.brokers import connect
 from dibs.brokers.sqlite import fairlock, migration, results
 from dibs.outcome import Done
 from dibs.process.readable import is_readable
+from dibs.system.fifos import REPORTS_DEATHS
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 WORKER = """
@@ -58,6 +59,8 @@ def test_a_killed_workers_job_moves_and_a_living_ones_does_not(open_broker, fold
     worker = start(WORKER, folder)
     consumer = broker.consume(["a"], limit=1)
     assert consumer.receive(1) == []
+    # A job must move within a second. If the system reports no death, only the next check finds it.
+    assert REPORTS_DEATHS or consumer.timeout() <= 0.25
 
     worker.kill()
 
