@@ -1,16 +1,19 @@
 """A user's folder, and the programs that the user runs in it."""
 
+import io
 import os
 import re
 import signal
 import subprocess
 import sys
 import sysconfig
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, chdir, redirect_stdout, suppress
 from pathlib import Path
+from unittest import mock
 
 import psutil
 
+from dibs.cli.main import main
 from tests.support.waiting import TIMEOUT, until
 
 ROOT = Path(__file__).parents[2]
@@ -49,6 +52,13 @@ class Project(ExitStack):
     def run(self, program, *arguments, code=0, **variables):
         """Run a program of the environment, and return its output."""
         return self._finish([SCRIPTS / program, *arguments], code, variables)
+
+    def call(self, *arguments):
+        """Run a command of dibs in this process, which saves seconds under Wine. It must not import an app."""
+        output = io.StringIO()
+        with chdir(self.folder), mock.patch.dict(os.environ, self.environment, clear=True), redirect_stdout(output):
+            assert main(arguments) == 0
+        return output.getvalue()
 
     def paste(self, line, *, code=0):
         """Run a line in the system's shell, and return its output."""

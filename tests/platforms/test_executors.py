@@ -10,7 +10,7 @@ import pytest
 from dibs import ResultCancelled
 from tests.platforms import executor_coroutines as coroutines
 from tests.platforms import executor_tasks as tasks
-from tests.platforms.project import has_ended
+from tests.platforms.project import ROOT, SERVERS, has_ended
 from tests.support.waiting import TIMEOUT, until
 
 
@@ -18,11 +18,11 @@ def outcome(job):
     return job.result(timeout=TIMEOUT)
 
 
-def start_worker(project, module, *flags, **variables):
+def start_worker(project, file, *flags):
     url = f"sqlite:///{project.folder / 'queue.db'}"
     project.enter_context(closing(tasks.app))
     tasks.app.use(url)
-    return project.start("dibs", "worker", module.__file__, "-p", "1", "-c", "2", *flags, DIBS_URL=url, **variables)
+    return project.start("dibs", "worker", file, "-p", "1", "-c", "2", *flags, DIBS_URL=url)
 
 
 def cancel_in_all_slots(project, task):
@@ -35,8 +35,14 @@ def cancel_in_all_slots(project, task):
             outcome(job)
 
 
-def test_threads_are_cancelled_and_a_large_executor_is_replaced_with_its_processes(project):
-    worker = start_worker(project, tasks, "--max-memory", "200")
+def test_a_worker_with_threads_answers_probes_replaces_a_large_executor_and_cancels(project):
+    worker = start_worker(project, tasks.__file__, "--max-memory", "200", "--metrics", "127.0.0.1:0")
+
+    (address,) = re.findall(r"url=http://(\S+)/metrics", worker.output)
+    with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/readyz")
+        assert connection.getresponse().read() == b"ready\n"
+    assert "Choose another address" in project.run("dibs", "worker", tasks.__file__, "--metrics", address, code=None)
 
     for _ in range(2):
         assert Path(outcome(tasks.wander.enqueue())).samefile(project.folder)
@@ -53,21 +59,20 @@ def test_threads_are_cancelled_and_a_large_executor_is_replaced_with_its_process
 
 @pytest.mark.parametrize("loop", ["default", "selector"])
 def test_coroutines_run_on_the_loop_that_the_app_chooses(project, loop):
-    worker = start_worker(project, coroutines, LOOP=loop)
+    manual = (ROOT / "docs" / "tasks" / "processes.md").read_text(encoding="utf-8")
+    [choice] = [code for code in re.findall(r"```python\n(.*?)```", manual, re.DOTALL) if "Selector" in code]
+    importing = f"import sys\nsys.path.append({str(ROOT)!r})\nfrom {coroutines.__name__} import app\n"
+    project.write("chosen.py", choice + importing if loop == "selector" else importing)
+    worker = start_worker(project, "chosen:app")
 
-    assert outcome(coroutines.use_loop.enqueue()) == 5
+    if loop == "default":
+        assert outcome(coroutines.start_process.enqueue()) == 5
+    else:
+        assert outcome(coroutines.has_selector.enqueue())
+        if "postgresql" in SERVERS:
+            assert outcome(coroutines.ask.enqueue(SERVERS["postgresql"])) == 42
     cancel_in_all_slots(project, coroutines.wait)
 
     worker.press_ctrl_c()
     assert worker.wait() == 0
     assert re.findall("WARNING.*|Traceback", worker.output) == []
-
-
-def test_probes_answer_on_a_port_that_a_second_worker_cannot_take(project):
-    worker = start_worker(project, tasks, "--metrics", "127.0.0.1:0")
-    (address,) = re.findall(r"url=http://(\S+)/metrics", worker.output)
-
-    with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
-        connection.request("GET", "/readyz")
-        assert connection.getresponse().read() == b"ready\n"
-    assert "Choose another address" in project.run("dibs", "worker", tasks.__file__, "--metrics", address, code=None)

@@ -6,7 +6,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from dibs.cli import formatting
 from dibs.dashboard import wording
-from tests.platforms.project import IS_WINDOWS, ROOT, SERVERS, has_ended
+from tests.platforms.project import IS_WINDOWS, has_ended
 from tests.support.waiting import TIMEOUT, until
 
 TASKS = """
@@ -35,7 +35,7 @@ def test_the_demo_loses_no_job_and_leaves_nothing_behind(project):
 
 def test_the_dashboard_shows_a_job_and_stops_at_ctrl_c(project):
     project.write("tasks.py", TASKS)
-    job = project.run("dibs", "enqueue", "tasks:app.say", '"a"').split()[-1]
+    job = project.call("send", "mail", "hello").split()[-1]
     # The registry of many Windows machines has this entry.
     project.write("served.py", "import mimetypes, tasks\nmimetypes.add_type('text/plain', '.js')\napp = tasks.app")
     server = project.start("dibs", "dashboard", "--app", "served:app", "--bind", "127.0.0.1:0", ready="Ctrl-C")
@@ -45,8 +45,8 @@ def test_the_dashboard_shows_a_job_and_stops_at_ctrl_c(project):
         with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=TIMEOUT) as response:
             return response.headers.get_content_type(), response.read().decode()
 
-    assert "default" in get("/")[1]
-    assert "tasks.say" in get(f"/find?id={job}")[1]
+    assert "mail" in get("/")[1]
+    assert "hello" in get(f"/find?id={job}")[1]
     assert get("/static/dibs.js")[0] == "text/javascript"
     assert "is taken by another program" in project.run("dibs", "dashboard", "--bind", address, code=1)
     server.press_ctrl_c()
@@ -97,7 +97,7 @@ with app.worker(processes=1):
 
 
 def test_top_prints_a_snapshot_or_is_refused(project):
-    project.run("dibs", "send", "mail", "hello")
+    project.call("send", "mail", "hello")
 
     output = project.run("dibs", "top", code=2 if IS_WINDOWS else 0)
 
@@ -105,33 +105,10 @@ def test_top_prints_a_snapshot_or_is_refused(project):
     assert output == refusal if IS_WINDOWS else "mail" in output
 
 
-if "postgresql" in SERVERS:
-
-    def test_a_task_can_use_async_psycopg_with_the_loop_that_the_manual_chooses(project):
-        manual = (ROOT / "docs" / "tasks" / "processes.md").read_text(encoding="utf-8")
-        [choice] = [code for code in re.findall(r"```python\n(.*?)```", manual, re.DOTALL) if "Selector" in code]
-        task = """
-import psycopg
-
-@app.task(retries=0)
-async def ask(url: str) -> int:
-    async with await psycopg.AsyncConnection.connect(url) as connection:
-        return (await (await connection.execute("SELECT 6 * 7")).fetchone())[0]
-"""
-        project.write("tasks.py", choice + TASKS + task)
-        project.start("dibs", "worker", "tasks:app", "-p", "1")
-
-        output = project.run(
-            "python", "-c", f"import tasks; print(tasks.ask.enqueue({SERVERS['postgresql']!r}).result())"
-        )
-
-        assert output.split()[-1] == "42"
-
-
 if not IS_WINDOWS:
 
     def test_top_draws_on_a_terminal_until_q_is_pressed(project):
-        project.run("dibs", "send", "mail", "hello")
+        project.call("send", "mail", "hello")
         script = """
 import os, pty, sys
 pid, terminal = pty.fork()
