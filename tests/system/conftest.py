@@ -1,3 +1,4 @@
+import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -15,6 +16,9 @@ def start():
 
         def start(script, *arguments, **options):
             command = [sys.executable, "-c", f"import os, sys\n{script}\nprint(flush=True)\nsys.stdin.read()"]
+            if sys.platform == "win32":  # the wait for a killed launcher would end before its interpreter has
+                command[0] = sys._base_executable
+                options["env"] = os.environ | {"__PYVENV_LAUNCHER__": sys.executable}
             process = stack.enter_context(
                 subprocess.Popen(
                     [*command, *map(str, arguments)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options
