@@ -1,15 +1,22 @@
-"""The contract for gated jobs, which are unique or limited. `tests/conformance/test_gate.py` holds it.
+"""The contract for gated jobs, which are unique, limited or fair. `tests/conformance/test_gate*.py` hold it.
 
 - A key is in use exactly while a consumer holds a job with that key. `receive` returns a gated job only if all its
   keys have room, whichever way it came. The exception is an expired job: it needs no keys, as the worker buries it.
-- Among the gated jobs that may start, priority decides, then age, across queues. They take turns with plain jobs and
-  have the first turn. `Released` keeps a job's place. A retry or a replay counts as new.
+- Among the gated jobs that may start, priority decides, then the turn, then age, across queues. They alternate with
+  plain jobs and go first. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges: into the unexpired waiting job of the key that is due first, or with `skips` into a running one.
   The waiting job then also waits in the call's queue, and changes to it if a consumer of that queue takes it.
   `dibs.model.merging` has the rules for the job's times, for follow-ups and for headers that differ.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
-- A limit's number is the one set by hand, else that of the live consumer that declared it last, else the job's own.
+- A limit's terms are those of the live consumer that declared it last, else the job's own. A number or a rate that
+  is set by hand replaces that one term.
   A delivery says whether a live consumer declares its limit, so that the executor can replace an outdated one.
+- Each delivery of a job is a start for its key's rate. A key that must wait for its rate or for the end of a pause is
+  a full key with a timer: a waiting `receive` returns when it opens. `dibs.brokers.pacing` has the formulas.
+- Of an ordered key, only the oldest unfinished job may start. It keeps its place through delays, retries, crashes and
+  pauses, whatever the priorities. A replay goes to the end.
+- Within a queue and priority, the values of `fair` take turns. Gated jobs without `fair` share one value.
+- A job that waits for a rate, a pause, its predecessor or its turn is not delivered, and uses no attempt.
 """
 
 from __future__ import annotations
@@ -28,6 +35,7 @@ from dibs.model.message import Delivery
 SHOWN = 20
 
 Kind = Literal["limit", "unique"]
+Reason = Literal["full", "rate", "pause", "order", "turn"]
 
 
 class KeyInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +48,11 @@ class KeyInfo(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int
     #: The ids of running jobs.
     holders: list[str]
+    #: When the key's pause ends, and when its rate allows a start, in ms since 1970. None if that is past.
+    paused_until: int | None = None
+    next_start: int | None = None
+    #: The id of the job that the others wait for, if the key is ordered.
+    first: str | None = None
 
 
 class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +81,17 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     late_tasks: list[str]
     #: When the oldest waiting job became due, in ms since 1970.
     waiting_since: int | None = None
+    #: How many jobs of each key may start in `per` ms, and how many at once. None without a rate.
+    rate: float | None = None
+    per: float | None = None
+    burst: int | None = None
+    #: The rate in the code.
+    declared_rate: float | None = None
+    is_rate_set_by_hand: bool = False
+    is_ordered: bool = False
+    #: The number of paused keys, and when the last of their pauses ends, in ms since 1970.
+    paused_keys: int = 0
+    paused_until: int | None = None
 
 
 class GateReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,7 +99,8 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
 
     #: Sorted by kind and name.
     limits: list[LimitInfo]
-    #: By queue, the due jobs that have a full key. `QueueInfo.ready` includes them.
+    #: By queue, the due jobs that wait for a full key, a rate, a pause or a predecessor.
+    #: `QueueInfo.ready` includes them.
     blocked: dict[str, int] = {}
     #: By queue, when the oldest job that only waits for a worker became due. `Ledger.ready_since` has no gated jobs.
     ready_since: dict[str, int] = {}
@@ -86,14 +111,22 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Blocker(msgspec.Struct, frozen=True, kw_only=True):
-    """A full key for which a job waits. The fields are as in `LimitInfo` and `KeyInfo`."""
+    """One reason why a job waits. The first fields are as in `LimitInfo` and `KeyInfo`."""
 
-    kind: Kind
+    #: A job that waits for its turn has the kind "fair" and the name of its queue.
+    kind: Kind | Literal["fair"]
     name: str
     label: str
     allowed: int
     running: int
     holders: list[str]
+    reason: Reason = "full"
+    #: When a rate allows the key's next start, or a pause ends, in ms since 1970.
+    until: int | None = None
+    #: For "order", the id of the key's first unfinished job.
+    behind: str | None = None
+    #: For "turn", at least this many jobs have an earlier turn.
+    ahead: int = 0
 
 
 class Gate(Protocol):
@@ -104,7 +137,7 @@ class Gate(Protocol):
         ...
 
     def blockers(self, job_id: str) -> list[Blocker]:
-        """Return the full keys of a waiting job. Any other id has none."""
+        """Return why a waiting job cannot start. Any other id has none."""
         ...
 
     def overrides(self) -> dict[str, int]:
@@ -113,6 +146,14 @@ class Gate(Protocol):
 
     def override(self, name: str, running: int | None) -> None:
         """Set a limit's number durably for all workers; None resets it. The caller has checked both values."""
+        ...
+
+    def rate_overrides(self) -> dict[str, float]:
+        """Return the rates that were set by hand, by the limit's name. Each counts per period of its limit."""
+        ...
+
+    def override_rate(self, name: str, rate: float | None) -> None:
+        """Set a limit's rate as `override` sets its number. Neither changes the other."""
         ...
 
 
@@ -148,6 +189,8 @@ class Group(msgspec.Struct, frozen=True, gc=False):
     count: int = 1
     #: When the oldest of them became due, in ms since 1970; 0 if that is unknown.
     since: int = 0
+    #: The id of the first unfinished job of their ordered key; "" for that job itself, and without an order.
+    behind: str = ""
 
 
 def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides: Mapping[str, int]) -> GateReport:
