@@ -1,6 +1,6 @@
 """An app with unique and limited tasks, and consumers that hold their jobs by hand."""
 
-from dibs import Done, Limit, Unique, UnknownJob
+from dibs import Done, Limit, RetryIn, Unique, UnknownJob
 from tests.support.waiting import receive, receive_nothing, until
 
 API = Limit("api", running=1)
@@ -22,6 +22,9 @@ class Shop:
         self.consumers = []
         self._holders = {}
         self.consumer = self.consume()
+
+    def task(self, name, **options):
+        return self.app.task(name=name, **options)(work)
 
     def consume(self, queue="default", **limits):
         consumer = self.app.broker.consume([queue], limit=16)
@@ -49,6 +52,24 @@ class Shop:
     def end(self, job, outcome=None):
         consumer, delivery = self._holders.pop(job.id)
         consumer.settle([(delivery, outcome or Done(b"null"))])
+
+    def start_next(self, on=None):
+        """Receive one job, and return its message."""
+        consumer = on or self.consumer
+        (delivery,) = receive(consumer, 1)
+        consumer.receive(0)
+        self._holders[delivery.message.id] = (consumer, delivery)
+        return delivery.message
+
+    def fail(self, job, delay, **options):
+        """End a run with a retry."""
+        _, delivery = self._holders[job.id]
+        self.end(job, RetryIn(delay, delivery.message.after_failure("failed"), **options))
+
+    def catch_up(self):
+        """Wait until the gate has read the calls that were made so far."""
+        self.task(name := f"marker{len(self.app._tasks)}", unique=True).using(delay=3600).enqueue(0)
+        self.has(name, delayed=1)
 
     def starts_nothing(self, on=None):
         consumer = on or self.consumer

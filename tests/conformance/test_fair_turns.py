@@ -1,0 +1,132 @@
+"""Fair turns between the values of `fair=`, on every broker."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Header, Limit, Released
+from tests.conformance.gated import Shop
+
+
+@pytest.fixture
+def shop(app):
+    with closing(Shop(app)) as made:
+        yield made
+
+
+def enqueue(task, tenants, **options):
+    """Enqueue one job per letter."""
+    return [task.using(**options).enqueue(tenant) for tenant in tenants]
+
+
+def run(shop, count):
+    """Run jobs one by one, and return their tenants."""
+    shop.catch_up()
+    tenants = ""
+    for _ in range(count):
+        message = shop.start_next()
+        tenants += message.json()["args"][0]
+        shop.end(message)
+    return tenants
+
+
+@pytest.mark.parametrize(
+    "limit", [None, Limit("api", running=1), Limit("api", rate=200, per=1)], ids=["alone", "running", "rate"]
+)
+def test_tenants_take_turns_and_age_decides_within_a_turn(shop, limit):
+    enqueue(shop.task("sync", fair="key", limit=limit), "aaaabbc")
+
+    assert run(shop, 7) == "abcabaa"
+
+
+def test_the_jobs_of_one_batch_take_turns(shop):
+    sync = shop.task("sync", fair="key")
+
+    shop.app.enqueue_many(map(sync.prepare, "aaabbb"))
+
+    assert run(shop, 6) == "ababab"
+
+
+def test_a_new_tenant_does_not_wait_for_a_backlog_and_has_saved_no_turns(shop):
+    sync = shop.task("sync", fair="key")
+    shop.app.enqueue_many(sync.prepare("a") for _ in range(100))
+    assert run(shop, 5) == "aaaaa"
+
+    enqueue(sync, "bbbb")
+
+    assert run(shop, 8).lstrip("a").startswith("babab")
+
+
+def test_a_single_tenant_may_use_all_slots(shop):
+    jobs = enqueue(shop.task("sync", fair="key"), "a" * 12)
+
+    assert shop.start(*jobs)
+
+
+def test_priority_comes_before_turns(shop):
+    sync = shop.task("sync", fair="key")
+
+    enqueue(sync, "b")
+    enqueue(sync, "aaa", priority=9)
+
+    assert run(shop, 4) == "aaab"
+
+
+def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
+    enqueue(shop.task("sync", fair="key"), "aaaa")
+
+    enqueue(shop.limited, "xy")
+
+    tenants = run(shop, 6)
+    assert tenants.index("x") < tenants.index("y") < 5, tenants
+    assert tenants.index("a") < tenants.index("y"), tenants
+
+
+def test_a_tenant_whose_key_is_full_holds_up_no_other(shop):
+    sync = shop.task("sync", fair="key", limit=Limit("api", running=1).by("key"))
+    first, *_ = enqueue(sync, "aaa")
+    shop.start(first)
+
+    enqueue(sync, "bbb")
+
+    assert run(shop, 3) == "bbb"
+
+
+def test_a_delayed_job_takes_its_turn_when_it_is_due(shop):
+    sync = shop.task("sync", fair="key")
+    enqueue(sync, "bbb", delay=3600)
+
+    enqueue(sync, "aaab")
+
+    assert run(shop, 4) == "abaa"
+
+
+def test_a_job_that_is_given_back_keeps_its_turn_and_a_retry_takes_a_new_one(shop):
+    first, *_ = enqueue(shop.task("sync", fair="key"), "aabbb")
+    shop.catch_up()
+    shop.start(first)
+    shop.end(first, Released())
+    shop.until(lambda: shop.app.broker.queues(["default"])[0].ready == 5)
+    shop.start(first)
+
+    shop.fail(first, 0)
+
+    messages = [shop.start_next() for _ in range(5)]
+    assert [each.id for each in messages].index(first.id) >= 3
+
+
+def test_a_header_can_name_the_tenant(shop):
+    sync = shop.task("sync", fair=Header("tenant"))
+
+    enqueue(sync, "abc", headers={"tenant": 1})
+    enqueue(sync, "xy", headers={"tenant": 2})
+
+    assert run(shop, 5) == "axbyc"
+
+
+def test_members_of_a_flow_take_turns(shop):
+    sync = shop.task("sync", fair="key")
+
+    shop.plain.enqueue([sync.prepare(tenant).output for tenant in "aaab"])
+
+    assert run(shop, 4) == "abaa"

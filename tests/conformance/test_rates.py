@@ -1,0 +1,219 @@
+"""Rates and pauses of a limit, on every broker. Times are only asserted as lower bounds."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Limit, Retry
+from dibs.model.message import now_ms
+from tests.conformance.asking import drain_until
+from tests.conformance.gated import Shop
+from tests.support.waiting import until
+
+HOUR = 3600
+HOURLY = Limit("api", rate=1, per=HOUR)
+#: In ms. The clocks of the test and of the broker are both rounded.
+ROUNDING = 2
+
+
+@pytest.fixture
+def shop(app):
+    with closing(Shop(app)) as made:
+        yield made
+
+
+def start_times(shop, count, since):
+    """Run jobs on the consumers in turn. Return how many ms after `since` each one had started at the latest."""
+    times = []
+    for number in range(count):
+        message = shop.start_next(shop.consumers[number % len(shop.consumers)])
+        times.append(now_ms() - since + ROUNDING)
+        shop.end(message)
+    return times
+
+
+def test_a_rate_holds_over_all_workers_and_a_waiting_job_takes_no_slot(shop):
+    call = shop.task("call", limit=HOURLY.by("key"))
+    first, *_ = shop.app.enqueue_many(call.prepare(7) for _ in range(40))
+    shop.start(first)
+    shop.end(first)
+    other = shop.consume()
+
+    shop.start(call.enqueue(8), shop.plain.enqueue(7), on=other)
+
+    assert shop.starts_nothing(other)
+    shop.has("api", running=1, waiting=39)
+
+
+def test_a_job_that_waits_for_a_rate_is_ready_and_says_why(shop):
+    call = shop.task("call", limit=HOURLY.by("key"))
+    first, second = call.enqueue(7), call.enqueue(7)
+    shop.start(first)
+    gate = shop.app.broker.gate
+
+    shop.end(first)
+
+    shop.has("api", waiting=1)
+    assert shop.starts_nothing()
+    shop.until(lambda: [(each.name, each.label) for each in gate.blockers(second.id)] == [("api", "key=7")])
+    shop.until(lambda: gate.report().blocked == {"default": 1})
+    shop.until(lambda: shop.app.broker.queues(["default"])[0].ready == 1)
+    assert (second.status(), second.info().attempt) == ("ready", 1)
+
+
+def test_starts_are_spaced_evenly_without_another_event_to_wake_the_workers(shop):
+    call = shop.task("call", limit=Limit("api", rate=5, per=0.2))
+    shop.consume()
+    before = now_ms()
+
+    shop.app.enqueue_many(call.prepare(key) for key in range(5))
+
+    times = start_times(shop, 5, before)
+    assert all(time >= 40 * number for number, time in enumerate(times)), times
+
+
+def test_a_burst_starts_at_once_and_no_job_more(shop):
+    call = shop.task("call", limit=Limit("api", rate=5, per=5 * HOUR, burst=3))
+
+    jobs = [call.enqueue(key) for key in range(5)]
+
+    shop.start(*jobs[:3])
+    assert shop.starts_nothing()
+
+
+def test_a_rate_is_remembered_while_its_key_has_no_jobs(shop):
+    call = shop.task("call", limit=HOURLY)
+    shop.start(first := call.enqueue(1))
+    shop.end(first)
+    shop.has("api")
+
+    shop.task("another", limit=HOURLY).enqueue(2)
+
+    shop.has("api", waiting=1)
+    assert shop.starts_nothing()
+
+
+def test_idle_time_earns_no_more_than_the_burst(shop):
+    call = shop.task("call", limit=Limit("api", rate=25, per=1, burst=2))
+    call.enqueue(0)
+    start_times(shop, 1, idle_since := now_ms())
+    until(lambda: now_ms() > idle_since + 200)
+    before = now_ms()
+
+    shop.app.enqueue_many(call.prepare(key) for key in range(5))
+
+    times = start_times(shop, 5, before)
+    assert all(time >= 40 * (number - 1) for number, time in enumerate(times)), times
+
+
+def test_a_retry_counts_as_a_start(shop):
+    job = shop.task("call", limit=Limit("api", rate=2, per=2 * HOUR, burst=2)).enqueue(7)
+
+    for attempt in (1, 2):
+        assert shop.start(job).message.attempt == attempt
+        shop.fail(job, 0)
+
+    shop.has("api", waiting=1)
+    assert shop.starts_nothing()
+
+
+def test_a_job_that_waits_for_another_key_uses_none_of_the_rate(shop):
+    call = shop.task("call", unique="key", limit=Limit("api", rate=3, per=3 * HOUR, burst=3, running=2))
+    shop.start(first := call.enqueue(7))
+    same_key, second, third = call.enqueue(7), call.enqueue(8), call.enqueue(9)
+    shop.start(second)
+    assert shop.starts_nothing()
+
+    shop.end(first)
+    shop.end(second)
+
+    shop.has("api", waiting=2)
+    shop.start(same_key)
+    assert shop.starts_nothing()
+    assert third.status() == "ready"
+
+
+def test_priority_decides_which_job_gets_the_next_start(shop):
+    call = shop.task("call", limit=Limit("api", rate=50, per=1))
+
+    jobs = [call.using(priority=priority).enqueue(7) for priority in (4, 0, 9, 4)]
+
+    shop.has("api", waiting=4)
+    assert [shop.start_next().id for _ in jobs] == [jobs[index].id for index in (2, 0, 3, 1)]
+
+
+def test_a_job_expires_while_it_waits_for_a_rate(shop):
+    call = shop.task("call", limit=HOURLY)
+    shop.start(call.enqueue(1))
+
+    job = call.using(expires=0.05).enqueue(2)
+
+    assert shop.start(job).message.expires <= now_ms()
+
+
+@pytest.mark.parametrize("terms", [{"running": 4}, {"rate": 100, "per": 1}], ids=["running", "rate"])
+def test_a_pause_closes_one_key_for_all_workers(shop, terms):
+    call = shop.task("call", limit=Limit("api", **terms).by("key"))
+    shop.start(refused := call.enqueue(7))
+
+    shop.fail(refused, HOUR, pauses_limit=True)
+
+    shop.has("api", delayed=1)
+    waiting, other = call.enqueue(7), shop.consume()
+    shop.until(lambda: shop.app.broker.gate.blockers(waiting.id))
+    shop.start(call.enqueue(8), on=other)
+    assert shop.starts_nothing(other)
+
+
+def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
+    call = shop.task("call", limit=Limit("api", running=1, rate=25, per=1, burst=2))
+    refused, *others = (call.enqueue(key) for key in range(4))
+    shop.start(refused)
+    before, attempts, times = now_ms(), {}, []
+
+    shop.fail(refused, 0.2, pauses_limit=True)
+
+    for _ in range(4):
+        message = shop.start_next()
+        times.append(now_ms() - before + ROUNDING)
+        attempts[message.id] = message.attempt
+        shop.end(message)
+    assert attempts == {refused.id: 2} | {job.id: 1 for job in others}
+    assert all(time >= 200 + 40 * max(0, number - 1) for number, time in enumerate(times)), times
+
+
+def test_a_shorter_pause_does_not_end_a_longer_one(shop):
+    call = shop.task("call", limit=Limit("api", running=2))
+    long, short = call.enqueue(1), call.enqueue(2)
+    shop.start(long, short)
+
+    shop.fail(long, HOUR, pauses_limit=True)
+    shop.fail(short, 0.001, pauses_limit=True)
+
+    shop.has("api", waiting=1, delayed=1)
+    assert shop.starts_nothing()
+
+
+def test_the_last_attempt_pauses_its_key_too(shop):
+    @shop.app.task(name="call", limit=Limit("api", running=1), retries=0)
+    def call():
+        raise Retry(delay=HOUR, pause_limit=True)
+
+    drain_until(shop.app, "dead", call.enqueue())
+
+    waiting = call.enqueue()
+    shop.has("api", waiting=1)
+    assert shop.starts_nothing()
+    assert shop.app.broker.gate.blockers(waiting.id)
+
+
+def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):
+    call, source = shop.task("call", limit=HOURLY), shop.plain.prepare(1)
+    shop.plain.enqueue([call.prepare(source.output).output for _ in range(2)])
+    shop.start(source)
+
+    shop.end(source)
+
+    assert shop.start_next().task == "call"
+    shop.has("api", running=1, waiting=1)
+    assert shop.starts_nothing()
