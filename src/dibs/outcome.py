@@ -59,6 +59,8 @@ class RetryIn(msgspec.Struct, frozen=True, tag="retry", array_like=True):
     message: Message
     #: None if the job was requeued without a run.
     run: Run | None = None
+    #: The key of the job's limit starts no job during `delay`.
+    pauses_limit: bool = False
 
 
 class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
@@ -72,6 +74,8 @@ class Dead(msgspec.Struct, frozen=True, tag="dead", array_like=True):
     run: Run | None = None
     #: The jobs of `on_dead`, which the broker stores together with the death.
     follow_ups: tuple[Message, ...] = ()
+    #: Seconds for which the key of the job's limit starts no job, because the last attempt asked for a pause.
+    pause: float = 0
 
 
 class Cancelled(msgspec.Struct, frozen=True, tag="cancelled", array_like=True):

@@ -1,4 +1,4 @@
-"""The keys of a unique or limited job, as its message carries them in the header `dibs-keys`.
+"""The keys of a unique, limited or fair job, as its message carries them in the header `dibs-keys`.
 
 A job with keys is a gated job. The keys stay the same over retries, replays and moves. They contain digests of the
 arguments, which can be guessed, so only the labels may be shown.
@@ -7,13 +7,14 @@ arguments, which can be guessed, so only the labels may be shown.
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
+from types import MappingProxyType
 from typing import Annotated, Any
 
 import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import BadOption
-from dibs.model.amounts import check_integer
+from dibs.model.amounts import check_integer, check_number
 from dibs.model.headers import FLOW
 from dibs.model.message import Message
 
@@ -25,17 +26,68 @@ PRIVATE = "private"
 #: In characters.
 MAX_LIMIT_NAME, MAX_LABEL = 200, 120
 MAX_RUNNING = 1_000_000_000
+#: The bounds of a rate's number, and the largest burst.
+MIN_RATE, MAX_RATE, MAX_BURST = 0.000_001, 1_000_000_000, 1_000_000_000
+#: In ms: the default period of a rate, and the longest period, pause or wait.
+SECOND, LONGEST = 1000, 400 * 86_400_000
+NO_RATES: Mapping[str, float] = MappingProxyType({})
 #: The JSON of a key that is given by hand may be as large as the arguments, from which other keys are made.
 MAX_KEY_BYTES = 512 * 1024 * 1024
 #: The most queues in which one job waits. Its headers must fit one AMQP frame.
 _MAX_QUEUES = 100
+#: The limit in the header of a job that has only `fair`. Version 0.2.0 runs a gated job only if it has a key.
+_NO_LIMIT = "(fair turns)"
 
 _Digest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")]
 _Label = Annotated[str, msgspec.Meta(max_length=MAX_LABEL)]
+_Running = Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)]
+_Rate = Annotated[float, msgspec.Meta(ge=0, le=MAX_RATE)]
+_Period = Annotated[int, msgspec.Meta(ge=1, le=LONGEST)]
+_Burst = Annotated[int, msgspec.Meta(ge=1, le=MAX_BURST)]
+_Wait = Annotated[int, msgspec.Meta(ge=0, le=LONGEST)]
+
+
+class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """What a limit allows to each of its keys."""
+
+    #: `MAX_RUNNING` if the limit has only a rate, and 1 if it is ordered.
+    running: _Running = MAX_RUNNING
+    #: Starts in `per` ms; 0 if there is no rate.
+    rate: _Rate = 0
+    per: _Period = SECOND
+    #: The most starts at once after an idle time.
+    burst: _Burst = 1
+    is_ordered: bool = False
+
+    def compact(self) -> Declared:
+        """Return the number alone if these terms have nothing else. Version 0.2.0 knows only numbers."""
+        return self if self.rate or self.is_ordered else self.running
+
+
+#: A limit as a worker declares it. A number stands for terms with only `running`.
+Declared = int | Terms
+
+
+def to_terms(declared: Declared) -> Terms:
+    """Return the terms that a number stands for, or these terms."""
+    return Terms(running=declared) if isinstance(declared, int) else declared
+
+
+def running_of(declared: Declared) -> int:
+    """Return how many jobs of a key may run at a time."""
+    return declared if isinstance(declared, int) else declared.running
+
+
+def override(declared: Declared, running: int | None, rate: float | None) -> Terms:
+    """Return the terms with the values that were set by hand. An ordered key runs one job whatever the number."""
+    terms = to_terms(declared)
+    if running is not None and not terms.is_ordered:
+        terms = replace(terms, running=running)
+    return terms if rate is None else replace(terms, rate=rate)
 
 
 class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The unique key and the limit of one job. At least one of them is set."""
+    """The unique key, the limit and the `fair` value of one job. At least one of them is set."""
 
     #: A digest of the task's name and the key; "" if the job is not unique.
     unique: _Digest = ""
@@ -43,6 +95,11 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     unique_label: _Label = ""
     #: `while_running="skip"`: a call that meets a running job is dropped.
     skips: bool = False
+    #: In ms: how long the job waits after its last call, and at most after its first. 0 if it is not debounced.
+    debounce: _Wait = 0
+    max_wait: _Wait = 0
+    #: The time of a debounced job's first call, in ms since 1970; 0 if it did not wait, like the job of a schedule.
+    first_call: Annotated[int, msgspec.Meta(ge=0, le=2**53)] = 0
     #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
     follows: str = ""
     #: The job belongs to a flow. It waits for its key, but it is never merged, and no call is merged into it.
@@ -52,8 +109,15 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     #: A digest of the limit's name and the values of `by`.
     by: _Digest = ""
     by_label: _Label = ""
-    #: The limit's number in the producer's code. It counts only if no worker declares one and none is set by hand.
-    running: Annotated[int, msgspec.Meta(ge=1, le=MAX_RUNNING)] = 1
+    #: The limit's terms in the producer's code. They count only if no worker declares the limit. See `terms`.
+    running: _Running = 1
+    rate: _Rate = 0
+    per: _Period = SECOND
+    burst: _Burst = 1
+    is_ordered: bool = False
+    #: A digest of the values of `fair`; "" for the value that all other gated jobs share.
+    fair: _Digest = ""
+    fair_label: _Label = ""
     #: No running worker declared the limit when the job was delivered.
     is_undeclared: bool = False
     #: A worker added keys that the producer had not sent.
@@ -66,11 +130,30 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
         """The key that jobs of this limit and value share, or "". It never equals a unique key."""
         return self.limit and f"{self.limit}:{self.by}"
 
-    def capacities(self, numbers: Mapping[str, int]) -> dict[str, int]:
+    @property
+    def own_terms(self) -> Terms:
+        """The limit's terms in the producer's code."""
+        return Terms(running=self.running, rate=self.rate, per=self.per, burst=self.burst, is_ordered=self.is_ordered)
+
+    def terms(
+        self, declared: Mapping[str, Declared], overrides: Mapping[str, int], rates: Mapping[str, float] = NO_RATES
+    ) -> Terms:
+        """Return the terms that count for a limited job. `overrides` and `rates` have the values set by hand."""
+        return override(declared.get(self.limit) or self.own_terms, overrides.get(self.limit), rates.get(self.limit))
+
+    def with_limit(self, name: str, terms: Terms) -> Keys:
+        """Return the keys with this limit, whose `by` the caller must fill in."""
+        return replace(self, limit=name, **msgspec.structs.asdict(terms))
+
+    def without_limit(self) -> Keys:
+        """Return the keys without any trace of a limit."""
+        return replace(self.with_limit("", Terms(running=1)), by="", by_label="", is_undeclared=False)
+
+    def capacities(self, numbers: Mapping[str, Declared]) -> dict[str, int]:
         """Return each key with the number of jobs that may hold it. `numbers` has the current limits by name."""
         capacities = {self.unique: 1} if self.unique else {}
         if self.limit:
-            capacities[self.limit_key] = numbers.get(self.limit, self.running)
+            capacities[self.limit_key] = running_of(numbers.get(self.limit, self.running))
         return capacities
 
     def waits_in(self, own: str) -> tuple[str, ...]:
@@ -91,6 +174,8 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
         keys = msgspec.convert(headers[KEYS], Keys)
     except (msgspec.ValidationError, UnicodeError):
         return None
+    if keys.fair and keys.limit == _NO_LIMIT:
+        return keys.without_limit()
     return keys if (keys.unique or keys.limit) and keys.limit.isprintable() else None
 
 
@@ -98,6 +183,8 @@ def with_keys(message: Message, keys: Keys) -> Message:
     """Return the message with these keys."""
     if keys.unique and FLOW in message.headers:
         keys = replace(keys, is_member=True)
+    if keys.fair and not (keys.unique or keys.limit):
+        keys = replace(keys, limit=_NO_LIMIT, running=MAX_RUNNING)
     return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
 
 
@@ -123,3 +210,12 @@ def check_running(name: str, running: object) -> int:
     if isinstance(running, bool):
         raise BadOption(f"Limit {name!r}: running={running}: must be {rule}, not bool.")
     return check_integer(f"Limit {name!r}: running", running, 1, MAX_RUNNING, rule + advice)
+
+
+def check_rate(name: str, rate: object) -> float:
+    """Return the rate of a limit, or raise `BadOption`."""
+    advice = ". To stop its jobs, pause their queue" if type(rate) in (int, float) and rate == 0 else ""
+    rule = f"a number from {MIN_RATE:f} to {MAX_RATE:,}"
+    if isinstance(rate, bool):
+        raise BadOption(f"Limit {name!r}: rate={rate}: must be {rule}, not bool.")
+    return check_number(f"Limit {name!r}: rate", rate, MIN_RATE, MAX_RATE, rule + advice)

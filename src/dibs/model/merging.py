@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.model.headers import PREFIX
-from dibs.model.keys import KEYS, read_keys, with_keys
+from dibs.model.headers import PREFIX, SCHEDULE, TICK, TICK_DISTANCE
+from dibs.model.keys import KEYS, Keys, read_keys, with_keys
 from dibs.model.message import Message
 from dibs.text import notices
 
@@ -18,6 +18,7 @@ _INCIDENTAL = (
     *("traceparent", "tracestate", "baggage", "sentry-trace", "b3", "x-b3-", "uber-trace-id", "uberctx-"),
     *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
 )
+_OF_TICK = (SCHEDULE, TICK, TICK_DISTANCE)
 #: The most warnings of one process. A program may generate the names of its headers.
 _MAX_WARNINGS = 1000
 
@@ -25,18 +26,46 @@ _MAX_WARNINGS = 1000
 DroppedHeader = tuple[str, str]
 
 
+def start_debounce(call: Message, keys: Keys) -> Message:
+    """Return a new call of a debounced task, due when its wait ends. A delayed call counts as made at its time."""
+    called = max(call.due or 0, call.enqueued or 0)
+    return with_keys(replace(call, due=called + keys.debounce), replace(keys, first_call=called))
+
+
+def is_debounced(call: Message) -> bool:
+    """Tell whether merging this call replaces the job's body and headers, and with them its tags and keys."""
+    header = call.headers.get(KEYS)
+    return isinstance(header, dict) and bool(header.get("debounce"))
+
+
 def bring_forward(waiting: Message, call: Message) -> Message:
     """Merge a call into a waiting job: the earlier time, the higher priority and the later expiry win.
+
+    A debounced call instead postpones the job, up to `max_wait` after its first call, and gives it its own arguments
+    and headers. The job's limit key and `fair` value can change with them.
 
     A retry keeps its time. Otherwise frequent calls would use up its attempts within one short outage.
     """
     due = None if waiting.due is None or call.due is None else min(waiting.due, call.due)
+    if is_debounced(call) and (keys := read_keys(call.headers)) and (before := read_keys(waiting.headers)):
+        first = min(filter(None, (before.first_call, keys.first_call)), default=0)
+        due = call.due and min(call.due, first + keys.max_wait) if first else call.due
+        waiting = _take_over(
+            waiting, call, replace(keys, first_call=first, follows=before.follows, queues=before.queues)
+        )
     return replace(
         waiting,
         due=waiting.due if waiting.attempt > 1 or waiting.crashes else due,
         priority=max(waiting.priority, call.priority),
         expires=None if waiting.expires is None or call.expires is None else max(waiting.expires, call.expires),
     )
+
+
+def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
+    """Return the job with the call's content. It remains the job of its own tick, or of none."""
+    headers = {name: value for name, value in call.headers.items() if name not in _OF_TICK}
+    headers |= {name: waiting.headers[name] for name in _OF_TICK if name in waiting.headers}
+    return with_keys(replace(waiting, body=call.body, headers=headers), keys)
 
 
 def mark_follow_up(call: Message, running: Message) -> Message:
@@ -50,6 +79,8 @@ def mark_follow_up(call: Message, running: Message) -> Message:
 
 def find_dropped(call: Message, kept: Mapping[str, Any]) -> list[DroppedHeader]:
     """Return the headers in which a merged call differs from its job, which has `kept`. A missing one is None."""
+    if is_debounced(call):
+        return []
     names = (name for name in {**kept, **call.headers} if not name.lower().startswith(_INCIDENTAL))
     return [(call.task or "", name) for name in names if call.headers.get(name) != kept.get(name)]
 

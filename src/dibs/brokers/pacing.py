@@ -1,0 +1,113 @@
+"""The rules of rates, pauses and fair turns, without I/O. Every broker uses them.
+
+A limit's key has one `Pace`, or None if it is idle. Times are ms since 1970 on the clock that decides about starts.
+A clock that jumps, in either direction, costs a key one extra burst and its pause at most.
+"""
+
+from __future__ import annotations
+
+import math
+
+import msgspec
+
+from dibs.model.keys import LONGEST, Terms
+from dibs.outcome import Dead, Outcome, RetryIn
+
+#: In ms. If the clock goes back by more than this, the paces noted before count as idle. Otherwise keys wait it out.
+MAX_STEP_BACK = 5000
+#: In µs, about 3,000 years. It keeps `Pace.free_at_us` within 64 bits.
+_MAX_AHEAD = 10**17
+
+
+class Pace(msgspec.Struct, frozen=True, gc=False):
+    """What a key's starts and pauses leave behind."""
+
+    #: The time of the last start or pause.
+    noted_at: int
+    #: When the key has its whole burst again. In µs since 1970, because starts can be less than 1 ms apart.
+    free_at_us: int = 0
+    paused_until: int = 0
+
+    @property
+    def idle_at(self) -> int:
+        """The time from which this pace is as good as none."""
+        return max(_to_ms(self.free_at_us), self.paused_until)
+
+
+def interval_us(terms: Terms) -> int:
+    """Return the µs between two starts, rounded up; 0 without a rate."""
+    return math.ceil(min(terms.per * 1000 / terms.rate, LONGEST * 1000)) if terms.rate else 0
+
+
+def opens_at(pace: Pace | None, terms: Terms, now: int) -> int:
+    """Return when the key may start its next job, which is `now` if it is open.
+
+    The answer changes if the terms change or the clock goes back, so a broker must ask again in these cases.
+    """
+    return max(next_start(pace, terms, now), paused_until(pace, now) or now)
+
+
+def next_start(pace: Pace | None, terms: Terms, now: int) -> int:
+    """Return when the rate allows the next start, whether or not the key is paused. It is `now` or later."""
+    if pace is None or not terms.rate or is_idle(pace, now):
+        return now
+    return max(now, _to_ms(_free_at_us(pace, terms) - _ahead_us(terms, terms.burst - 1)))
+
+
+def paused_until(pace: Pace | None, now: int) -> int | None:
+    """Return the end of the key's pause, or None if it is not paused."""
+    return None if pace is None or pace.paused_until <= now or is_idle(pace, now) else pace.paused_until
+
+
+def after_start(pace: Pace | None, terms: Terms, now: int) -> Pace | None:
+    """Return the pace of an open key that has started a job. Without a rate there is nothing to store."""
+    if not terms.rate:
+        return None
+    free_at_us = now * 1000 if pace is None or is_idle(pace, now) else max(now * 1000, _free_at_us(pace, terms))
+    return Pace(now, free_at_us + interval_us(terms))
+
+
+def used_up(terms: Terms, now: int) -> Pace:
+    """Return the pace of a key that has just used its whole burst. It is safe for a key whose starts are unknown."""
+    return Pace(now, now * 1000 + _ahead_us(terms, terms.burst))
+
+
+def pause_of(outcome: Outcome) -> int:
+    """Return the ms for which this outcome pauses the limit's key of its job; 0 for no pause."""
+    if isinstance(outcome, RetryIn):
+        return math.ceil(outcome.delay * 1000) if outcome.pauses_limit else 0
+    return math.ceil(outcome.pause * 1000) if isinstance(outcome, Dead) else 0
+
+
+def after_pause(pace: Pace | None, duration: int, now: int) -> Pace:
+    """Return the pace of a key that rests for `duration` ms from now on. A longer pause is not shortened."""
+    if pace is None or is_idle(pace, now):
+        return Pace(now, 0, now + duration)
+    return Pace(max(now, pace.noted_at), pace.free_at_us, max(pace.paused_until, now + duration))
+
+
+def is_idle(pace: Pace, now: int) -> bool:
+    """Tell whether a broker may forget this pace."""
+    return pace.idle_at <= now or pace.noted_at > now + MAX_STEP_BACK
+
+
+def next_turn(clock: int, last: int | None) -> int:
+    """Return the turn of a job that becomes due.
+
+    `clock` is the highest turn that its queue has started, and `last` the latest turn of its `fair` value. A broker
+    may forget `last` once it is not above `clock`.
+    """
+    return max(clock, last or 0) + 1
+
+
+def _free_at_us(pace: Pace, terms: Terms) -> int:
+    """Limit the stored time to what these terms can cause, so that a raised rate applies at once."""
+    return min(pace.free_at_us, pace.noted_at * 1000 + _ahead_us(terms, terms.burst))
+
+
+def _ahead_us(terms: Terms, starts: int) -> int:
+    return min(starts * interval_us(terms), _MAX_AHEAD)
+
+
+def _to_ms(us: int) -> int:
+    return -(-us // 1000)
