@@ -24,15 +24,20 @@ from __future__ import annotations
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from typing import Literal, Protocol
+from types import MappingProxyType
+from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
-from dibs.model.keys import PRIVATE, Keys
+from dibs.brokers.pacing import Pace, next_start, opens_at, paused_until
+from dibs.model.keys import MAX_RUNNING, PRIVATE, Declared, Keys, Terms, override, to_terms
 from dibs.model.message import Delivery
 
 #: The most keys per limit, and the most job ids per key, that a report names.
 SHOWN = 20
+_NONE: Mapping[str, Any] = MappingProxyType({})
+_UNIQUE = Terms(running=1)
 
 Kind = Literal["limit", "unique"]
 Reason = Literal["full", "rate", "pause", "order", "turn"]
@@ -61,7 +66,7 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     kind: Kind
     #: The name of the limit or of the task.
     name: str
-    #: How many jobs of each key may run at a time.
+    #: How many jobs of each key may run at a time; `MAX_RUNNING` if the limit has only a rate.
     allowed: int
     #: The number in the code. None if no worker declares the limit and no job has it.
     declared: int | None
@@ -72,7 +77,7 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     delayed: int
     #: The number of keys that have jobs.
     keys: int
-    #: The keys with the most waiting and running jobs.
+    #: The paused keys, then those with the most waiting and running jobs.
     busiest: list[KeyInfo]
     #: The queues and tasks of the jobs.
     queues: list[str]
@@ -81,14 +86,16 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     late_tasks: list[str]
     #: When the oldest waiting job became due, in ms since 1970.
     waiting_since: int | None = None
-    #: How many jobs of each key may start in `per` ms, and how many at once. None without a rate.
+    #: How many jobs of each key may start in `per` ms, and how many at once. None without a rate. The last two are
+    #: also None if the code is unknown.
     rate: float | None = None
-    per: float | None = None
+    per: int | None = None
     burst: int | None = None
     #: The rate in the code.
     declared_rate: float | None = None
     is_rate_set_by_hand: bool = False
     is_ordered: bool = False
+    is_debounced: bool = False
     #: The number of paused keys, and when the last of their pauses ends, in ms since 1970.
     paused_keys: int = 0
     paused_until: int | None = None
@@ -108,6 +115,8 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
     unread: int = 0
     #: The owner holds as many jobs or bytes as it can (RabbitMQ).
     is_full: bool = False
+    #: The tasks that have jobs with `fair`. A job that only waits for its turn is not blocked: more workers start it.
+    fair_tasks: list[str] = []
 
 
 class Blocker(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,6 +136,9 @@ class Blocker(msgspec.Struct, frozen=True, kw_only=True):
     behind: str | None = None
     #: For "turn", at least this many jobs have an earlier turn.
     ahead: int = 0
+    #: For "rate", the starts per `per` ms.
+    rate: float | None = None
+    per: int | None = None
 
 
 class Gate(Protocol):
@@ -193,12 +205,30 @@ class Group(msgspec.Struct, frozen=True, gc=False):
     behind: str = ""
 
 
-def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides: Mapping[str, int]) -> GateReport:
-    """Summarize all gated jobs. `declared` has the limits' numbers that the workers declare."""
-    numbers = {**declared, **overrides}
-    by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {("limit", name): {} for name in numbers}
+def make_report(
+    groups: Iterable[Group],
+    declared: Mapping[str, Declared],
+    overrides: Mapping[str, int],
+    *,
+    rates: Mapping[str, float] = _NONE,
+    paces: Mapping[str, Pace] = _NONE,
+    now: int = 0,
+) -> GateReport:
+    """Summarize all gated jobs.
+
+    Args:
+        groups: the jobs.
+        declared: the terms that the workers declare, by the limit's name.
+        overrides, rates: the numbers and the rates that were set by hand.
+        paces: by `Keys.limit_key`.
+        now: on the clock of the paces, in ms since 1970.
+    """
+    limits = _Limits(declared, overrides, rates, paces, now)
+    by_name: dict[tuple[Kind, str], dict[str, list[Group]]] = {
+        ("limit", name): {} for name in (*declared, *overrides, *rates)
+    }
     used: Counter[str] = Counter()
-    due = []
+    due, fair_tasks = [], set()
     for group in groups:
         for kind, name, key in _parts(group):
             by_name.setdefault((kind, name), {}).setdefault(key, []).append(group)
@@ -206,29 +236,68 @@ def make_report(groups: Iterable[Group], declared: Mapping[str, int], overrides:
                 used[key] += 1
         if group.status == "ready":
             due.append(group)
-    blocked: defaultdict[str, int] = defaultdict(int)
-    ready_since: dict[str, int] = {}
-    for group in due:
-        if any(used[key] >= most for key, most in group.keys.capacities(numbers).items()):
-            blocked[group.queue] += group.count
-        elif since := group.since:
-            ready_since[group.queue] = min(since, ready_since.get(group.queue) or since)
-    limits = [_sum_up(kind, name, by_name[kind, name], declared, overrides) for kind, name in sorted(by_name)]
-    return GateReport(limits=limits, blocked=dict(blocked), ready_since=ready_since)
+        if group.keys.fair:
+            fair_tasks.add(group.task)
+    blocked, ready_since = _count_blocked(due, used, limits)
+    pauses: defaultdict[str, list[int]] = defaultdict(list)
+    for key, pace in paces.items():
+        if until := paused_until(pace, now):
+            pauses[key.rpartition(":")[0]].append(until)
+    infos = [
+        _sum_up(kind, name, by_name[kind, name], *((limits, pauses[name]) if kind == "limit" else (_Limits(), [])))
+        for kind, name in sorted(by_name)
+    ]
+    return GateReport(limits=infos, blocked=blocked, ready_since=ready_since, fair_tasks=sorted(fair_tasks))
 
 
-def find_blockers(job: Group, running: Iterable[Group], numbers: Mapping[str, int]) -> list[Blocker]:
-    """Return the keys of a waiting job that the running jobs fill."""
-    capacities, others = job.keys.capacities(numbers), list(running)
-    blockers = []
+def find_blockers(
+    job: Group,
+    running: Iterable[Group],
+    declared: Mapping[str, Declared],
+    overrides: Mapping[str, int] = _NONE,
+    *,
+    rates: Mapping[str, float] = _NONE,
+    paces: Mapping[str, Pace] = _NONE,
+    now: int = 0,
+    ahead: int = 0,
+) -> list[Blocker]:
+    """Return why a waiting job cannot start. The turn is only named if there is no other reason.
+
+    `ahead` counts due jobs of its queue and priority with an earlier turn; a broker may stop counting early. The
+    other arguments are those of `make_report`.
+    """
+    keys, others = job.keys, list(running)
+    blockers: list[Blocker] = []
     for kind, name, key in _parts(job):
+        terms = keys.terms(declared, overrides, rates) if kind == "limit" else _UNIQUE
         ids = sorted(other.id for other in others if key in {other.keys.unique, other.keys.limit_key})
-        if len(ids) >= (allowed := capacities[key]):
-            label = _label(kind, job.keys)
-            blockers.append(
-                Blocker(kind=kind, name=name, label=label, allowed=allowed, running=len(ids), holders=ids[:SHOWN])
-            )
-    return blockers
+        label = _label(kind, keys)
+        use = Blocker(kind=kind, name=name, label=label, allowed=terms.running, running=len(ids), holders=ids[:SHOWN])
+        if kind == "limit" and job.behind:
+            blockers.append(replace(use, reason="order", behind=job.behind))
+        elif len(ids) >= terms.running:
+            blockers.append(use)
+        if pause := paused_until(paces.get(key), now):
+            blockers.append(replace(use, reason="pause", until=pause))
+        if (start := next_start(paces.get(key), terms, now)) > (pause or now):
+            blockers.append(replace(use, reason="rate", until=start, rate=terms.rate, per=terms.per))
+    if blockers or not (keys.fair and ahead):
+        return blockers
+    ids = sorted(other.id for other in others if (other.queue, other.keys.fair) == (job.queue, keys.fair))
+    use = Blocker(
+        kind="fair", name=job.queue, label=keys.fair_label, allowed=MAX_RUNNING, running=len(ids), holders=ids[:SHOWN]
+    )
+    return [replace(use, reason="turn", ahead=ahead)]
+
+
+class _Limits(NamedTuple):
+    """The arguments of `make_report` besides the jobs."""
+
+    declared: Mapping[str, Declared] = _NONE
+    overrides: Mapping[str, int] = _NONE
+    rates: Mapping[str, float] = _NONE
+    paces: Mapping[str, Pace] = _NONE
+    now: int = 0
 
 
 def _parts(group: Group) -> Iterable[tuple[Kind, str, str]]:
@@ -246,37 +315,84 @@ def _count(groups: Iterable[Group], *statuses: str) -> int:
     return sum(group.count for group in groups if group.status in statuses)
 
 
-def _sum_up(
-    kind: Kind, name: str, by_key: dict[str, list[Group]], declared: Mapping[str, int], overrides: Mapping[str, int]
-) -> LimitInfo:
+def _count_blocked(due: list[Group], used: Counter[str], limits: _Limits) -> tuple[dict[str, int], dict[str, int]]:
+    """Return `GateReport.blocked` and `ready_since`. Of a key with a rate, at most one burst waits for a worker."""
+    blocked: Counter[str] = Counter()
+    ready_since: dict[str, int] = {}
+    startable: Counter[str] = Counter()
+    for group in due:
+        keys, since = group.keys, group.since
+        free = 0 if group.behind or used[keys.unique] else group.count
+        if free and (key := keys.limit_key):
+            terms, pace = keys.terms(limits.declared, limits.overrides, limits.rates), limits.paces.get(key)
+            if used[key] >= terms.running or opens_at(pace, terms, limits.now) > limits.now:
+                free = 0
+            elif terms.rate:
+                free = min(free, terms.burst - startable[key])
+                startable[key] += free
+            if since and pace is not None:  # until then, the job did not wait for a worker
+                since = max(since, min(pace.idle_at, limits.now))
+        if free < group.count:
+            blocked[group.queue] += group.count - free
+        if free and since:
+            ready_since[group.queue] = min(since, ready_since.get(group.queue) or since)
+    return dict(blocked), ready_since
+
+
+def _terms_in_code(kind: Kind, name: str, groups: list[Group], declared: Mapping[str, Declared]) -> Terms | None:
+    if kind == "unique":
+        return _UNIQUE
+    if name in declared:
+        return to_terms(declared[name])
+    widest = max((group.keys for group in groups), key=lambda keys: (keys.running, keys.rate), default=None)
+    return None if widest is None else widest.own_terms
+
+
+def _sum_up(kind: Kind, name: str, by_key: dict[str, list[Group]], limits: _Limits, pauses: list[int]) -> LimitInfo:
+    def weigh(key: str) -> tuple[bool, int]:
+        return paused_until(limits.paces.get(key), limits.now) is not None, _count(by_key[key], "ready", "running")
+
     groups = [group for alike in by_key.values() for group in alike]
-    in_code = 1 if kind == "unique" else declared.get(name, max((each.keys.running for each in groups), default=None))
-    by_hand = None if kind == "unique" else overrides.get(name)
-    busiest = heapq.nlargest(SHOWN, by_key.values(), key=lambda alike: _count(alike, "ready", "running"))
+    in_code = _terms_in_code(kind, name, groups, limits.declared)
+    terms = override(in_code or Terms(), limits.overrides.get(name), limits.rates.get(name))
+    busiest = [key for key in heapq.nlargest(SHOWN, by_key, key=weigh) if any(weigh(key))]
     return LimitInfo(
         kind=kind,
         name=name,
-        allowed=by_hand or in_code or 1,
-        declared=in_code,
-        is_set_by_hand=by_hand is not None,
+        allowed=terms.running,
+        declared=None if in_code is None else in_code.running,
+        is_set_by_hand=name in limits.overrides,
         running=_count(groups, "running"),
         waiting=_count(groups, "ready"),
         delayed=_count(groups, "delayed"),
         keys=len(by_key),
-        busiest=[_key_info(kind, alike) for alike in busiest if _count(alike, "ready", "running")],
+        busiest=[_key_info(kind, by_key[key], terms, limits.paces.get(key), limits.now) for key in busiest],
         queues=sorted({group.queue for group in groups}),
         tasks=sorted({group.task for group in groups}),
         late_tasks=sorted({group.task for group in groups if group.keys.is_late}),
         waiting_since=min((each.since for each in groups if each.status == "ready" and each.since), default=None),
+        rate=terms.rate or None,
+        per=terms.per if terms.rate and in_code else None,
+        burst=terms.burst if terms.rate and in_code else None,
+        declared_rate=None if in_code is None else in_code.rate or None,
+        is_rate_set_by_hand=name in limits.rates,
+        is_ordered=terms.is_ordered,
+        is_debounced=kind == "unique" and any(group.keys.debounce for group in groups),
+        paused_keys=len(pauses),
+        paused_until=max(pauses, default=None),
     )
 
 
-def _key_info(kind: Kind, groups: list[Group]) -> KeyInfo:
+def _key_info(kind: Kind, groups: list[Group], terms: Terms, pace: Pace | None, now: int) -> KeyInfo:
     labels = {_label(kind, group.keys) for group in groups}
     holders = sorted(group.id for group in groups if group.status == "running")
+    start = next_start(pace, terms, now)
     return KeyInfo(
         label=PRIVATE if PRIVATE in labels else min(labels),  # another job's label would reveal a private argument
         running=len(holders),
         waiting=_count(groups, "ready"),
         holders=holders[:SHOWN],
+        paused_until=paused_until(pace, now),
+        next_start=start if start > now else None,
+        first=next((group.behind for group in groups if group.behind), None),
     )
