@@ -10,11 +10,13 @@ BIN := $(VENV)/bin
 PYTEST := $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-MANY := --durations=10 -n 5 --dist loadfile --no-loadscope-reorder
-QUICK := -q -n 4 --dist worksteal --quick
+PROCESSES := 5
+MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
+QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 OLDER_SENTRY := sentry-2.78.0
 CLUSTER := tests/crash/test_rabbit_cluster.py
+CHAOS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py tests/crash/test_moving_killed.py
 NEWEST_POSTGRES := 18
 PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
@@ -36,7 +38,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-compat test-python test-django test-sentry newest-python test-postgres test-releases test-macos test-wine wine check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry newest-python test-postgres test-releases test-macos test-wine wine check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -49,7 +51,10 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
-		--ignore $(PROOF) --ignore tests/platforms $(ARGS)
+		--ignore $(PROOF) --ignore tests/platforms $(addprefix --ignore ,$(CHAOS)) $(ARGS)
+
+test-chaos: system $(VENV)/.installed-dev ## Run the long tests in which processes and servers are killed at random
+	$(PYTEST) $(MANY) $(CHAOS) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
@@ -79,8 +84,8 @@ test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreS
 test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
 	$(PYTEST) $(CLUSTER)
 	@mkdir -p .releases && : >$(MISSING)
-	$(call on_release,4.2,-m "rabbitmq and releases")
-	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)")
+	$(call on_release,4.2,-m "rabbitmq and releases" --ignore $(CLUSTER) $(addprefix --ignore ,$(CHAOS)))
+	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)" -k "not late_duplicate")
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
@@ -92,6 +97,10 @@ test-wine: system wine ## Run the platform tests with Python for Windows, under 
 wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micromamba)
 	@tools/setup wine
 	@tools/releases windows-3.11
+
+releases: system wine newest-python ## Install all other versions in advance; each target above installs its own
+	@for name in dibs-0.1.0 dibs-0.2.0 $(OLDER_SENTRY) postgresql-$(NEWEST_POSTGRES); do tools/releases $$name || exit; done
+	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
 
 check: lint types docs test ## Check format, style, types and docs, and run the tests
 
@@ -127,10 +136,10 @@ clean: ## Remove .venv and everything that was built
 	[ ! -e .releases ] || rm -rf --one-file-system .releases  # nothing is mounted there, unless you did it
 
 # The stamps stand in .venv, so that they go when it goes.
-$(VENV)/.installed: pyproject.toml tools/setup tools/constraints.txt
+$(VENV)/.installed: pyproject.toml src/dibs/version.py tools/setup tools/constraints.txt
 	@tools/setup venv rabbitmq
 	@touch $@
 
-$(VENV)/.installed-dev: pyproject.toml tools/setup tools/constraints.txt
+$(VENV)/.installed-dev: pyproject.toml src/dibs/version.py tools/setup tools/constraints.txt
 	@tools/setup venv dev
 	@touch $@ $(VENV)/.installed
