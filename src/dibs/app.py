@@ -35,7 +35,7 @@ from dibs.model.amounts import FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
 from dibs.model.keys import read_keys
-from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up
+from dibs.model.merging import HeaderWarnings, Merges, mark_follow_up, start_debounce
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name, warn_if_too_long
 from dibs.model.options import Options, Policy, TaskOptions, split_options
@@ -147,6 +147,7 @@ class Dibs:
         tags: str | Header | Sequence[str | Header] = (),
         unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
         limit: Limit | None = None,
+        fair: str | Header | Sequence[str | Header] | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
     ) -> TaskDecorator: ...
@@ -158,6 +159,7 @@ class Dibs:
         tags: str | Header | Sequence[str | Header] = (),
         unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
         limit: Limit | None = None,
+        fair: str | Header | Sequence[str | Header] | None = None,
         schedule: Cron | Every | None = None,
         **options: Unpack[TaskOptions],
     ) -> Any:
@@ -170,14 +172,16 @@ class Dibs:
             tags: the parameters or `Header`s whose values become tags, as in `tags="order_id"`.
             unique: the parameters or `Header`s that form a key, True for all parameters, `()` for none, or a
                 `Unique`. Per key, one job runs and at most one waits.
-            limit: a `Limit` on the jobs that run at a time over all workers, or `limit.by("name")` for one per value.
+            limit: a `Limit` on the running jobs, their rate or their order, or `limit.by("name")` for one per value.
+            fair: the parameters or `Header`s whose values take turns within a queue and priority, such as a tenant.
             schedule: a `Cron` or an `Every` at which workers enqueue the task, without arguments. The schedule has
                 the task's name.
             options: see `TaskOptions`. They win over the app's `defaults`.
 
         Raises:
             BadTask: a method, a generator, a nested function without `name`, or a name that is taken.
-            BadName, BadOption: a value is invalid, a tag or a key names no parameter, or a limit has two numbers.
+            BadName, BadOption: a value is invalid, a tag or a key names no parameter, or two options contradict
+                each other.
         """
         sending, policy = split_options({**self._defaults, **options})
 
@@ -191,6 +195,7 @@ class Dibs:
                 namespace=self.namespace,
                 unique=unique,
                 limit=limit,
+                fair=fair,
                 enqueue=self._enqueue,
                 enqueue_many=self.enqueue_many,
             )
@@ -717,6 +722,7 @@ class Dibs:
         for integration in self._hooks.integrations.values():
             if integration.around_send is not None:
                 send = functools.partial(integration.around_send, send)
+        messages = [start_debounce(message) if message.headers else message for message in messages]
         if (job := RUNNING.get(None)) is not None:
             messages = [mark_follow_up(message, message_of(job)) for message in messages]
         if not (merged := send(messages)):
@@ -771,7 +777,8 @@ class Dibs:
         if (other := self._tasks.get(task.name)) is not None:
             raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
         if (rule := task._key_rule) is not None:  # noqa: SLF001 -- not part of the public interface
-            self._gating.add(task.name, rule.limit, is_unique=rule.select_unique is not None)
+            is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
+            self._gating.add(task.name, rule.limit, is_unique=is_unique, is_fair=is_fair)
         self._tasks[task.name] = task
         self._origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

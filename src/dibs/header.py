@@ -10,7 +10,7 @@ _NAME_BYTES = 255
 
 
 class Header:
-    """A header as a part of `unique=`, `Limit.by` or `tags=`, as in `unique=("customer_id", Header("tenant"))`.
+    """A header as a part of `unique=`, `Limit.by`, `fair=` or `tags=`, as in `fair=Header("tenant")`.
 
     The value is read after the `on_enqueue` hooks. A missing header counts as None.
 

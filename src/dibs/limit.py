@@ -1,40 +1,76 @@
-"""`Limit` and `Unique`: the options that keep jobs with the same key from running at the same time."""
+"""`Limit` and `Unique`: the options that decide when jobs with the same key may start."""
 
 from __future__ import annotations
 
+import copy
+import datetime as dt
+import math
 from collections.abc import Sequence
 from typing import Literal
 
+from msgspec.structs import replace
+
 from dibs.errors import BadOption
 from dibs.header import Header
-from dibs.model.keys import check_limit_name, check_running
+from dibs.model.amounts import check_integer, check_seconds
+from dibs.model.keys import (
+    LONGEST,
+    MAX_BURST,
+    MAX_RUNNING,
+    SECOND,
+    Terms,
+    check_limit_name,
+    check_rate,
+    check_running,
+)
 
 #: The parameters and headers whose values form a key.
 Sources = tuple[str | Header, ...]
 
+#: The default of `max_wait`, as a multiple of `debounce`.
+_MAX_WAIT_FACTOR = 10
+
 
 class Limit:
-    """The most jobs that may run at a time, over all workers. Any number of tasks can share it with `limit=`.
+    """How many jobs may run, and how often one may start, over all workers. Tasks can share it with `limit=`.
+
+    It needs at least one of `running`, `rate` and `ordered`.
 
     Args:
         name: identifies the limit in every process of the app, and in `dibs limits`.
-        running: a positive integer. `dibs limits set` overrides it.
+        running: the most jobs that run at a time. `dibs limits set` overrides it.
+        rate: the most starts in the period `per`, retries included. They are spaced evenly.
+            `dibs limits set --rate` overrides it.
+        per: seconds or a timedelta. Default: 1 second.
+        burst: how many jobs may start at once after an idle time. Default: 1.
+        ordered: a job starts only when all older ones have ended for good, so a retry keeps its place.
 
     Raises:
-        BadOption: the name or the number is invalid.
+        BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_name", "_parameters", "_running")
+    __slots__ = ("_name", "_parameters", "_terms")
 
-    def __init__(self, name: str, *, running: int) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        running: int | None = None,
+        rate: float | None = None,
+        per: float | dt.timedelta | None = None,
+        burst: int | None = None,
+        ordered: bool = False,
+    ) -> None:
         self._name = check_limit_name(name)
-        self._running = check_running(name, running)
+        self._terms = _add_rate(name, _check_concurrency(name, running, ordered), rate, per, burst)
+        if running is None and rate is None and not ordered:
+            raise BadOption(f"Limit {name!r} limits nothing. Give it running=, rate= or ordered=True.")
         self._parameters: Sources = ()
 
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
         by = f".by({', '.join(map(repr, self._parameters))})" if self._parameters else ""
-        return f"Limit({self._name!r}, running={self._running}){by}"
+        return f"Limit({self._name!r}, {format_terms(self._terms)}){by}"
 
     @property
     def name(self) -> str:
@@ -43,17 +79,17 @@ class Limit:
 
     @property
     def running(self) -> int:
-        """The number in the code."""
-        return self._running
+        """The number in the code. It is 1 for an ordered limit, and 1,000,000,000 for one with only a rate."""
+        return self._terms.running
 
     def by(self, *parameters: str | Header | Sequence[str | Header]) -> Limit:
-        """Return this limit with a separate count for each value of these parameters or headers.
+        """Return this limit with a separate count, rate and order for each value of these parameters or headers.
 
         Tasks share a count if their values are equal, whatever their parameters are called.
         """
-        limit = Limit(self._name, running=self._running)
-        names = [name for given in parameters or [()] for name in _check_names(f"{self!r}.by()", given)]
-        limit._parameters = (*self._parameters, *names)
+        limit = copy.copy(self)
+        names = [name for given in parameters or [()] for name in check_names(f"{self!r}.by()", given)]
+        limit._parameters = (*self._parameters, *names)  # noqa: SLF001 -- of this class
         return limit
 
 
@@ -65,31 +101,53 @@ class Unique:
             that all calls of the task have one key.
         while_running: what a call does while a job of its key runs. "enqueue" adds one run that starts afterwards.
             "skip" adds nothing and returns the running job.
+        debounce: seconds or a timedelta. The job starts when no call has come for this long, and has the arguments,
+            headers and tags of the last call.
+        max_wait: the longest that calls postpone a debounced job, from the first. Default: 10 times `debounce`.
 
     Raises:
-        BadOption: a value is invalid.
+        BadOption: a value is invalid, or contradicts another.
     """
 
-    __slots__ = ("_parameters", "_skips")
+    __slots__ = ("_debounce", "_max_wait", "_parameters", "_skips")
 
     def __init__(
         self,
         by: str | Header | Sequence[str | Header] | Literal[True] = True,
         *,
         while_running: Literal["enqueue", "skip"] = "enqueue",
+        debounce: float | dt.timedelta | None = None,
+        max_wait: float | dt.timedelta | None = None,
     ) -> None:
         if while_running not in ("enqueue", "skip"):
             raise BadOption(f'while_running={while_running!r:.40}: must be "enqueue" or "skip".')
-        self._parameters = None if by is True else _check_names("unique=", by)
+        self._parameters = None if by is True else check_names("unique=", by)
         self._skips = while_running == "skip"
+        self._debounce, self._max_wait = _check_waits(debounce, max_wait)
+        if self._debounce and self._skips:
+            raise BadOption(
+                'debounce= contradicts while_running="skip", which would drop the last call. Remove one of them.'
+            )
 
     def __repr__(self) -> str:
         """Return the expression that declares this option."""
         by = True if self._parameters is None else self._parameters
+        if self._debounce:
+            return f"Unique(by={by!r}, debounce={_seconds(self._debounce)}, max_wait={_seconds(self._max_wait)})"
         return f"Unique(by={by!r}, while_running={'skip' if self._skips else 'enqueue'!r})"
 
 
-def _check_names(option: str, given: object) -> Sources:
+def format_terms(terms: Terms) -> str:
+    """Return the arguments of `Limit` that give these terms."""
+    is_implied = terms.is_ordered or (terms.rate and terms.running == MAX_RUNNING)
+    parts = [] if is_implied else [f"running={terms.running}"]
+    if terms.rate:
+        parts += [f"rate={terms.rate:.15g}", f"per={_seconds(terms.per)}", f"burst={terms.burst}"]
+    return ", ".join(parts + ["ordered=True"] * terms.is_ordered)
+
+
+def check_names(option: str, given: object) -> Sources:
+    """Return the parameters and headers that an option names, or raise `BadOption`."""
     names = tuple(given) if isinstance(given, tuple | list) else (given,)
     is_unique = option == "unique="
     if not (names or is_unique) or not all(isinstance(name, str | Header) for name in names):
@@ -100,3 +158,66 @@ def _check_names(option: str, given: object) -> Sources:
             f"{option} takes the name of a parameter, a Header or a tuple of them, not {given!r:.80}.{by_hand}"
         )
     return tuple(name if isinstance(name, Header) else str(name) for name in names)
+
+
+def _check_concurrency(name: str, running: object, ordered: object) -> Terms:
+    if not isinstance(ordered, bool):
+        raise BadOption(
+            f"Limit {name!r}: ordered={ordered!r:.80}: must be True or False. For one order per value of a "
+            'parameter, write Limit(..., ordered=True).by("name").'
+        )
+    if running is None:
+        return Terms(running=1 if ordered else MAX_RUNNING, is_ordered=ordered)
+    if (number := check_running(name, running)) != 1 and ordered:
+        raise BadOption(
+            f"Limit {name!r}: running={number} contradicts ordered=True, which runs one job of a key at a time. "
+            "Remove running=. Different keys of .by() run in parallel."
+        )
+    return Terms(running=number, is_ordered=ordered)
+
+
+def _add_rate(name: str, terms: Terms, rate: object, per: object, burst: object) -> Terms:
+    if rate is None:
+        if per is None and burst is None:
+            return terms
+        raise BadOption(f"Limit {name!r}: {'burst' if per is None else 'per'}= needs rate=, the number of starts.")
+    terms = replace(
+        terms,
+        rate=check_rate(name, rate),
+        per=SECOND if per is None else _check_ms(f"Limit {name!r}: per", per),
+        burst=1 if burst is None else _check_burst(f"Limit {name!r}: burst", burst),
+    )
+    if terms.per / terms.rate > LONGEST:
+        raise BadOption(f"Limit {name!r}: {format_terms(terms)}: must allow at least one start in 400 days.")
+    return terms
+
+
+def _check_burst(option: str, burst: object) -> int:
+    rule = f"an integer from 1 to {MAX_BURST:,}"
+    if isinstance(burst, bool):
+        raise BadOption(f"{option}={burst}: must be {rule}, not bool.")
+    return check_integer(option, burst, 1, MAX_BURST, rule)
+
+
+def _check_waits(debounce: object, max_wait: object) -> tuple[int, int]:
+    if debounce is None:
+        if max_wait is not None:
+            raise BadOption("max_wait= needs debounce=, the seconds to wait after the last call.")
+        return 0, 0
+    quiet = _check_ms("debounce", debounce)
+    longest = min(_MAX_WAIT_FACTOR * quiet, LONGEST) if max_wait is None else _check_ms("max_wait", max_wait)
+    if longest < quiet:
+        raise BadOption(f"max_wait={_seconds(longest)}: must be at least debounce={_seconds(quiet)}.")
+    return quiet, longest
+
+
+def _check_ms(option: str, duration: object) -> int:
+    """Return a duration in ms, rounded up."""
+    if isinstance(duration, bool):
+        raise BadOption(f"{option}={duration}: must be seconds or a timedelta, not bool.")
+    seconds = check_seconds(option, duration, 0.001, rule="from 0.001 seconds to 400 days")
+    return math.ceil(round(seconds * 1000, 3))
+
+
+def _seconds(ms: int) -> str:
+    return f"{ms / 1000:.15g}"

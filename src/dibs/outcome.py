@@ -7,6 +7,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
 from dibs.model.message import Message, to_datetime
 
@@ -106,12 +107,24 @@ class Retry(BaseException):
 
     It is a `BaseException`, so `except Exception` does not catch it.
 
+    Args:
+        delay: seconds or a timedelta. Default: the task's backoff.
+        pause_limit: no job with this job's key of its `limit=` starts during the delay, on any worker. Use it after
+            HTTP 429. The pause also holds if this job has no retry left.
+
     Raises:
         BadOption: the delay is below 0 or over 400 days.
     """
 
-    def __init__(self, reason: str = "", *, delay: float | dt.timedelta | None = None) -> None:
+    _pauses_limit = False
+
+    def __init__(
+        self, reason: str = "", *, delay: float | dt.timedelta | None = None, pause_limit: bool = False
+    ) -> None:
         super().__init__(reason)
+        if not isinstance(pause_limit, bool):
+            raise BadOption(f"Retry(pause_limit={pause_limit!r:.80}): must be True or False. delay= sets its length.")
+        self._pauses_limit = pause_limit
         #: Seconds until the next attempt; None lets the task's backoff decide.
         self.delay = None if delay is None else float(check_seconds("Retry(delay", delay))
 

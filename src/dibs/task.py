@@ -75,10 +75,10 @@ class Task(Generic[P, C, R]):
         #: The names of the headers that become tags.
         self._tag_headers: Sequence[str] = ()
         self._namespace = namespace
-        #: None if the task is neither unique nor limited.
+        #: None if the task is not unique, limited or fair.
         self._key_rule: KeyRule | None = None
-        #: `tags=`, `unique=` and `limit=` as they were given, by which a stored schedule notices a change.
-        self._selections: tuple[Sequence[object], object, object] = ((), None, None)
+        #: `tags=`, `unique=`, `limit=` and `fair=` as they were given, by which a stored schedule notices a change.
+        self._selections: tuple[Sequence[object], object, object, object] = ((), None, None, None)
         self._enqueue = enqueue
         self._enqueue_many = enqueue_many
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
@@ -208,13 +208,13 @@ class Task(Generic[P, C, R]):
         headers = self._headers | self._overrides
         return self.options.make_template(content_type="application/json", task=self.name, headers=headers)
 
-    def _make_key_rule(self, unique: object = None, limit: object = None) -> KeyRule:
-        from dibs.functions.keys import KeyRule  # noqa: PLC0415 -- only unique and limited tasks need it
+    def _make_key_rule(self, unique: object = None, limit: object = None, fair: object = None) -> KeyRule:
+        from dibs.functions.keys import KeyRule  # noqa: PLC0415 -- only gated tasks need it
 
         rule = KeyRule(
             namespace=self._namespace, task=self.name, signature=self.signature, is_private=self.options.private
         )
-        return rule.with_options(unique, limit)
+        return rule.with_options(unique, limit, fair)
 
     def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message | None:
         """Return the message of a call, or None if the call waits for others."""
@@ -310,6 +310,7 @@ def make_task(
     namespace: str,
     unique: object = None,
     limit: object = None,
+    fair: object = None,
     enqueue: Callable[[Sequence[Message]], list[Job[Any]]],
     enqueue_many: Callable[[Sequence[Prepared[Any]]], list[Job[Any]]],
 ) -> AnyTask:
@@ -317,7 +318,7 @@ def make_task(
 
     Raises:
         BadTask: a worker could not run the function.
-        BadName, BadOption: the name, a tag, `unique` or `limit` is invalid.
+        BadName, BadOption: the name, a tag, `unique`, `limit` or `fair` is invalid.
     """
     from dibs.functions.function import Signature, check_function, is_async, task_name  # noqa: PLC0415 -- slow import
 
@@ -339,11 +340,20 @@ def make_task(
         enqueue=enqueue,
         enqueue_many=enqueue_many,
     )
-    task._selections = (tuple(names), unique, limit)  # noqa: SLF001 -- of this module
+    task._selections = (tuple(names), unique, limit, fair)  # noqa: SLF001 -- of this module
     task._tag_headers = [name_of(tag) for tag in names if isinstance(tag, Header)]  # noqa: SLF001
-    if limit is not None or (unique is not None and unique is not False):
-        task._key_rule = task._make_key_rule(unique, limit)  # noqa: SLF001 -- of this module
+    if limit is not None or fair is not None or (unique is not None and unique is not False):
+        task._key_rule = task._make_key_rule(unique, limit, fair)  # noqa: SLF001 -- of this module
+        _check_expiry(chosen, options, task._key_rule.debounce)  # noqa: SLF001
     return task
+
+
+def _check_expiry(task: str, options: Options, debounce: int) -> None:
+    if debounce and (expires := options.deadline(0)) is not None and expires <= debounce:
+        raise BadOption(
+            f"Task {task}: expires={expires / 1000:g} contradicts debounce={debounce / 1000:g}, because every job "
+            "would expire while it waits. Make expires= longer."
+        )
 
 
 def _check_tags(task: str, tags: Sequence[str | Header]) -> None:

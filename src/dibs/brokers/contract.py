@@ -30,6 +30,7 @@ from dibs.errors import LedgerUnavailable
 from dibs.ledger.job_info import Note
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.keys import Declared
 from dibs.model.message import Delivery, Message
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
@@ -366,10 +367,10 @@ class Broker(Protocol):
 class Consumer(Protocol):
     """Receives deliveries from a set of queues. Only its owner uses it: one thread of one process."""
 
-    def declare_limits(self, limits: Mapping[str, int]) -> None:
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Declare the app's limits for as long as this consumer lives. See `dibs.brokers.gate`.
 
-        A worker calls this before it receives, and only if its app has unique or limited tasks.
+        A worker calls this before it receives, and only if its app has unique, limited or fair tasks.
         """
         ...
 

@@ -10,7 +10,8 @@ import math
 
 import msgspec
 
-from dibs.model.keys import LONGEST, Terms
+from dibs.model.keys import LONGEST, Terms, read_keys
+from dibs.model.message import Message
 from dibs.outcome import Dead, Outcome, RetryIn
 
 #: In ms. If the clock goes back by more than this, the paces noted before count as idle. Otherwise keys wait it out.
@@ -84,6 +85,17 @@ def after_pause(pace: Pace | None, duration: int, now: int) -> Pace:
     if pace is None or is_idle(pace, now):
         return Pace(now, 0, now + duration)
     return Pace(max(now, pace.noted_at), pace.free_at_us, max(pace.paused_until, now + duration))
+
+
+def drops_limit(delivered: Message, outcome: Outcome) -> bool:
+    """Tell whether the outcome frees a job from a limit that the code no longer has. Its key's pace is then void.
+
+    Otherwise the jobs behind it would be freed only at the removed rate.
+    """
+    if not isinstance(outcome, RetryIn) or outcome.run is not None:
+        return False
+    before, after = read_keys(delivered.headers), read_keys(outcome.message.headers)
+    return before is not None and before.is_undeclared and (after is None or after.limit != before.limit)
 
 
 def is_idle(pace: Pace, now: int) -> bool:

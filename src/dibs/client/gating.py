@@ -1,4 +1,4 @@
-"""What an app's unique and limited tasks require of its broker."""
+"""What an app's unique, limited and fair tasks require of its broker."""
 
 from __future__ import annotations
 
@@ -8,22 +8,32 @@ import msgspec
 
 from dibs.brokers.contract import Broker, Consumer
 from dibs.errors import BadOption
-from dibs.limit import Limit
+from dibs.limit import Limit, format_terms
+from dibs.model.keys import Declared, to_terms
 
 
 class Gating(msgspec.Struct):
     """An app's limits and unique tasks. The executor sends them to the supervisor, which does not import the app."""
 
-    limits: dict[str, int] = {}
+    limits: dict[str, Declared] = {}
     unique_tasks: list[str] = []
+    has_fair_tasks: bool = False
 
-    def add(self, task: str, limit: Limit | None, *, is_unique: bool) -> None:
-        """Register a task's options, or raise `BadOption` if its limit has another number in this app."""
-        if limit is not None and (other := self.limits.setdefault(limit.name, limit.running)) != limit.running:
-            raise BadOption(
-                f"Limit {limit.name!r} has running={limit.running} for task {task}, but running={other} for another "
-                "task. Declare the Limit once and use it in both, or give them different names."
-            )
+    @property
+    def is_used(self) -> bool:
+        """Whether the app has a task with gated jobs."""
+        return bool(self.limits or self.unique_tasks or self.has_fair_tasks)
+
+    def add(self, task: str, limit: Limit | None, *, is_unique: bool, is_fair: bool = False) -> None:
+        """Register a task's options, or raise `BadOption` if its limit has other terms in this app."""
+        if limit is not None:
+            terms = limit._terms  # noqa: SLF001 -- not part of the public interface
+            if (other := to_terms(self.limits.setdefault(limit.name, terms.compact()))) != terms:
+                raise BadOption(
+                    f"Limit {limit.name!r} has {format_terms(terms)} for task {task}, but {format_terms(other)} for "
+                    "another task. Declare the Limit once and use it in both, or give them different names."
+                )
+        self.has_fair_tasks |= is_fair
         if is_unique:
             self.unique_tasks.append(task)
 
@@ -32,7 +42,7 @@ class Gating(msgspec.Struct):
         if self.unique_tasks:
             require_ledger(broker, self.unique_tasks[0])
         consumer = broker.consume(tuple(queues), limit=limit)
-        if self.limits or self.unique_tasks:
+        if self.is_used:
             try:
                 consumer.declare_limits(self.limits)
             except BaseException:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable
 
-from dibs.limit import Limit, Unique
+from dibs.limit import Limit, Unique, check_names
 from dibs.schedules.catalog import Catalog, DerivedOptions, TaskEntry
 from dibs.task import AnyTask
 
@@ -26,19 +26,22 @@ def _describe(task: AnyTask) -> TaskEntry:
         selection=selection_of(task),
         limit_name=rule.limit.name if rule and rule.limit else "",
         skips=rule is not None and rule.skips,
+        debounce=rule.debounce if rule else 0,
+        max_wait=rule.max_wait if rule else 0,
     )
 
 
 def selection_of(task: AnyTask) -> DerivedOptions:
     """Return what the task derives from a call's arguments."""
-    tags, unique, limit = task._selections  # noqa: SLF001
+    tags, unique, limit, fair = task._selections  # noqa: SLF001
     by_unique = by_limit = ""
     if unique is not None and unique is not False:
         option = unique if isinstance(unique, Unique) else Unique(unique)  # type: ignore[arg-type]
         by_unique = _digest(task, "", option._parameters)  # noqa: SLF001
     if isinstance(limit, Limit):
         by_limit = _digest(task, limit.name, limit._parameters)  # noqa: SLF001
-    return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit)
+    by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))
+    return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit, by_fair)
 
 
 def _digest(task: AnyTask, name: str, selected: tuple[object, ...] | None) -> str:

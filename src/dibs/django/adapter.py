@@ -32,7 +32,7 @@ from dibs.django.results import BadReturnValue, new_result, read_result, task_er
 from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
 
 #: The options for which dibs must know the function's parameters.
-_NEED_SIGNATURE = {"tags", "unique", "limit"}
+_NEED_SIGNATURE = {"tags", "unique", "limit", "fair"}
 
 
 class TasksApp(DjangoApp):

@@ -19,6 +19,7 @@ def task_options(
     schedule: Cron | Every | None = None,
     unique: bool | str | Header | Sequence[str | Header] | Unique | None = None,
     limit: Limit | None = None,
+    fair: str | Header | Sequence[str | Header] | None = None,
     **options: Unpack[TaskOptions],
 ) -> Callable[[F], F]:
     """Give a Django task the options of `Dibs.task`. Put it below `@task`. Other backends ignore it.
@@ -30,7 +31,7 @@ def task_options(
     if options.keys() & {"queue", "priority", "name"}:
         raise BadOption("Django sets a task's name, queue and priority. Use @task(queue_name=..., priority=...).")
     Dibs("memory://").task(**options)  # finds mistakes even if another backend is configured
-    named = {"tags": tags, "schedule": schedule, "unique": unique, "limit": limit}
+    named = {"tags": tags, "schedule": schedule, "unique": unique, "limit": limit, "fair": fair}
     given = {name: value for name, value in named.items() if value is not None}
 
     def mark(function: F) -> F:

@@ -41,8 +41,8 @@ class OutdatedLimits:
             return None
         headers = {name: value for name, value in message.headers.items() if name != KEYS} | {_REPLACED: count + 1}
         freed = replace(message, headers=headers)
-        if keys.unique:
-            freed = with_keys(freed, replace(keys, limit="", by="", by_label="", running=1, is_undeclared=False))
+        if (rest := keys.without_limit()).is_gated:
+            freed = with_keys(freed, rest)
         completed = None if rule is None else rule.complete(freed, decoded)
         if completed is None or (present := read_keys(completed.headers)) is None:
             return freed
@@ -53,6 +53,6 @@ class OutdatedLimits:
         is_older = keys.limit in self._declared and (enqueued or 0) <= self._started
         if rule is None or rule.limit is None or rule.limit.name != keys.limit:
             return keys.is_undeclared or is_older
-        has_other_number = rule.limit.running != keys.running
+        has_other_terms = rule.terms != keys.own_terms
         has_other_scope = (rule.select_by is not None) != bool(keys.by_label)
-        return (keys.is_undeclared and has_other_number) or (is_older and has_other_scope)
+        return (keys.is_undeclared and has_other_terms) or (is_older and has_other_scope)

@@ -19,8 +19,9 @@ from dibs.execution.hooks import Hooks
 from dibs.execution.lazy import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
+from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
-from dibs.model.options import Policy
+from dibs.model.options import Policy, find_pause
 from dibs.model.paths import find_unwritable, format_path
 from dibs.model.raised import CLASS_LINE, error_class
 from dibs.outcome import (
@@ -51,6 +52,7 @@ _TIMEOUT = 5.0
 #: For a private job. The detailed error could reveal the result.
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
+_NO_LIMIT = "Retry(pause_limit=True) paused nothing, because the job has no limit. %s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
@@ -311,10 +313,15 @@ class Call(msgspec.Struct, frozen=True):
         """Decide between a retry and a dead letter after an exception."""
         policy, message = self.policy, self.message
         verdict, text = policy.judge(error, message.attempt), _describe(error)
+        pause = find_pause(error)
+        if pause is not None and not ((keys := read_keys(message.headers)) and keys.limit):
+            pause, run = None, run and self._warn(_NO_LIMIT, "Give the task a limit=.", run)
         if not isinstance(verdict, Retry):
-            return Dead(verdict, text, run=run)
-        delay = policy.backoff.delay_after(message.attempt) if verdict.delay is None else verdict.delay
-        return RetryIn(delay, message.after_failure(text), run)
+            return Dead(verdict, text, run=run, pause=0 if pause is None else self._delay_of(pause))
+        return RetryIn(self._delay_of(pause or verdict), message.after_failure(text), run, pause is not None)
+
+    def _delay_of(self, retry: Retry) -> float:
+        return self.policy.backoff.delay_after(self.message.attempt) if retry.delay is None else retry.delay
 
     def judge_overtime(self) -> Outcome:
         """Return the outcome of a run that exceeds its time limit."""

@@ -30,11 +30,12 @@ class KeyParts(msgspec.Struct, frozen=True):
     is_private: bool
     unique: Parts | None = None
     by: Parts | None = None
+    fair: Parts | None = None
 
     @property
     def has_headers(self) -> bool:
         """Whether a key depends on a header."""
-        return any(text is None for parts in (self.unique, self.by) for _, text in parts or ())
+        return any(text is None for parts in (self.unique, self.by, self.fair) for _, text in parts or ())
 
     def fill(self, keys: Keys, headers: dict[str, Any]) -> Keys:
         """Return the keys with their digests and labels. `keys` must name the limit."""
@@ -44,6 +45,9 @@ class KeyParts(msgspec.Struct, frozen=True):
         if self.by is not None:
             digest, label = self._describe(keys.limit, self.by, headers)
             keys = replace(keys, by=digest, by_label=label if self.by else "")
+        if self.fair is not None:
+            digest, label = self._describe("", self.fair, headers)  # a value has one turn over all tasks
+            keys = replace(keys, fair=digest, fair_label=label)
         return keys
 
     def _describe(self, scope: str, parts: Parts, headers: dict[str, Any]) -> tuple[str, str]:

@@ -13,10 +13,10 @@ from dibs.functions.function import Selector, Signature
 from dibs.functions.key_parts import KeyParts, Parts, to_json, with_draft
 from dibs.functions.normalizer import Normalizer
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Sources, Unique
+from dibs.limit import Limit, Sources, Unique, check_names
 from dibs.model import codec
 from dibs.model.headers import SCHEDULE
-from dibs.model.keys import MAX_KEY_BYTES, Keys, read_keys, with_keys
+from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, read_keys, with_keys
 from dibs.model.message import Message
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
@@ -33,25 +33,39 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     is_private: bool
     select_unique: Selector | None = None
     skips: bool = False
+    #: In ms, as in `Keys`.
+    debounce: int = 0
+    max_wait: int = 0
     limit: Limit | None = None
     select_by: Selector | None = None
+    select_fair: Selector | None = None
     #: From `using(key=...)`.
     own_key: Any = None
 
-    def with_options(self, unique: Any, limit: object) -> KeyRule:
-        """Return the rule for a task's `unique=` and `limit=`, or raise `BadOption`."""
+    def with_options(self, unique: Any, limit: object, fair: object) -> KeyRule:
+        """Return the rule for a task's `unique=`, `limit=` and `fair=`, or raise `BadOption`."""
         rule = self
         if unique is not None and unique is not False:
             option = unique if isinstance(unique, Unique) else Unique(unique)
             names = option._parameters  # noqa: SLF001 -- not part of the public interface
             select = self.signature.select_all if names is None else self._select("unique", names)
             rule = replace(rule, select_unique=select, skips=option._skips)  # noqa: SLF001
+            rule = replace(rule, debounce=option._debounce, max_wait=option._max_wait)  # noqa: SLF001
         if isinstance(limit, Limit):
             by = limit._parameters  # noqa: SLF001
             rule = replace(rule, limit=limit, select_by=self._select("by", by) if by else None)
         elif limit is not None:
             raise BadOption(f'limit={limit!r:.80}: must be one Limit, as in limit=Limit("supplier-api", running=2).')
+        if rule.select_unique is not None:
+            rule._refuse_order("unique=")  # noqa: SLF001 -- of this class
+        if fair is not None:
+            rule = replace(rule, select_fair=self._select("fair", check_names("fair=", fair)))
         return rule
+
+    @property
+    def terms(self) -> Terms | None:
+        """The terms of the limit, if there is one."""
+        return None if self.limit is None else self.limit._terms  # noqa: SLF001
 
     def with_key(self, key: object) -> KeyRule:
         """Return the rule with a unique key given by hand; None removes an earlier one."""
@@ -63,11 +77,13 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             raise BadOption(f"using(key=...): {codec.one_line(error)}.") from None
         if normal == "":
             raise BadOption("using(key=''): the key is empty.")
+        if normal is not None:
+            self._refuse_order("using(key=...)")
         return replace(self, own_key=normal)
 
     def apply(self, message: Message, given: _Arguments, decoded: _Arguments | None = None) -> Message:
         """Return a new call's message with its keys. A call with placeholders needs `decoded`."""
-        needs_arguments = self.select_by is not None or (self.select_unique is not None and self.own_key is None)
+        needs_arguments = self.select_by or self.select_fair or (self.select_unique and self.own_key is None)
         if decoded is None:
             decoded = self.signature.decode(message.body) if needs_arguments else given
         parts = self._find_parts(message, Keys(), given, decoded)
@@ -80,13 +96,24 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         Existing keys stay. Otherwise two versions of a task would requeue each other's jobs forever.
         """
         keys = read_keys(message.headers) or Keys()
-        if (keys.unique or self.select_unique is None) and (keys.limit or self.limit is None):
+        if (
+            (keys.unique or self.select_unique is None)
+            and (keys.limit or self.limit is None)
+            and (keys.fair or self.select_fair is None)
+        ):
             return None
         return self._add(
             message,
             replace(keys, is_late=SCHEDULE not in message.headers),
             self._find_parts(message, keys, decoded, decoded),
         )
+
+    def _refuse_order(self, option: str) -> None:
+        if self.limit is not None and self.terms is not None and self.terms.is_ordered:
+            raise BadOption(
+                f"Task {self.task}: {option} contradicts ordered=True of limit {self.limit.name!r}, because a "
+                "merged call would lose its place in the order. Remove one of them."
+            )
 
     def _select(self, option: str, sources: Sources) -> Selector:
         """Return a selector in whose result each header stands for itself."""
@@ -114,15 +141,16 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         by = None
         if self.limit is not None and not keys.limit:
             by = _parts(self.select_by, given, decoded) if self.select_by else []
-        return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by)
+        fair = _parts(self.select_fair, given, decoded) if self.select_fair and not keys.fair else None
+        return KeyParts(self.namespace, self.task, self.is_private or message.is_private, unique, by, fair)
 
     def _add(self, message: Message, keys: Keys, parts: KeyParts) -> Message:
         if parts.unique is not None:
-            keys = replace(keys, skips=self.skips)
+            keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
         if parts.by is not None and self.limit is not None:
-            keys = replace(keys, limit=self.limit.name, running=self.limit.running)
+            keys = keys.with_limit(self.limit.name, self.limit._terms)  # noqa: SLF001
         keys = parts.fill(keys, message.headers)
-        return with_keys(message, keys) if keys.unique or keys.limit else message
+        return with_keys(message, keys) if keys.is_gated else message
 
 
 def _parts(select: Selector, given: _Arguments, decoded: _Arguments) -> Parts:

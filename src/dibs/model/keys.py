@@ -126,6 +126,11 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     queues: tuple[str, ...] = ()
 
     @property
+    def is_gated(self) -> bool:
+        """Whether any key is set."""
+        return bool(self.unique or self.limit or self.fair)
+
+    @property
     def limit_key(self) -> str:
         """The key that jobs of this limit and value share, or "". It never equals a unique key."""
         return self.limit and f"{self.limit}:{self.by}"
@@ -183,9 +188,14 @@ def with_keys(message: Message, keys: Keys) -> Message:
     """Return the message with these keys."""
     if keys.unique and FLOW in message.headers:
         keys = replace(keys, is_member=True)
+    return replace(message, headers={**message.headers, KEYS: to_header(keys)})
+
+
+def to_header(keys: Keys) -> Any:
+    """Return the value of the header `KEYS`."""
     if keys.fair and not (keys.unique or keys.limit):
         keys = replace(keys, limit=_NO_LIMIT, running=MAX_RUNNING)
-    return replace(message, headers={**message.headers, KEYS: msgspec.to_builtins(keys)})
+    return msgspec.to_builtins(keys)
 
 
 def mark_undeclared(message: Message, declared: Container[str]) -> Message:

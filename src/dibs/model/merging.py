@@ -8,8 +8,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from dibs.model.headers import PREFIX, SCHEDULE, TICK, TICK_DISTANCE
-from dibs.model.keys import KEYS, Keys, read_keys, with_keys
-from dibs.model.message import Message
+from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
+from dibs.model.message import Message, now_ms
 from dibs.text import notices
 
 #: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.
@@ -26,10 +26,16 @@ _MAX_WARNINGS = 1000
 DroppedHeader = tuple[str, str]
 
 
-def start_debounce(call: Message, keys: Keys) -> Message:
-    """Return a new call of a debounced task, due when its wait ends. A delayed call counts as made at its time."""
-    called = max(call.due or 0, call.enqueued or 0)
-    return with_keys(replace(call, due=called + keys.debounce), replace(keys, first_call=called))
+def start_debounce(call: Message) -> Message:
+    """Return a call that is enqueued now, due when its debounce ends. A delayed call counts as made at its time.
+
+    A member of a flow does not wait, because no call is merged into it.
+    """
+    if not is_debounced(call) or (keys := read_keys(call.headers)) is None or keys.is_member:
+        return call
+    now = now_ms()
+    called = max(call.due or 0, now)
+    return with_keys(replace(call, due=min(called + keys.debounce, now + LONGEST)), replace(keys, first_call=called))
 
 
 def is_debounced(call: Message) -> bool:

@@ -110,6 +110,11 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
         return Retry() if self.retry_on is None or _is_all(error, self.retry_on) else "failed"
 
 
+def find_pause(error: BaseException) -> Retry | None:
+    """Return the `Retry` in an exception or its group that asks to pause the job's limit."""
+    return next((part for part in _parts(error) if isinstance(part, Retry) and part._pauses_limit), None)  # noqa: SLF001
+
+
 class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The options with which a job or a plain message is enqueued."""
 

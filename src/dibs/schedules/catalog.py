@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.model.headers import ORIGIN, OWN_TAGS, TAGS
-from dibs.model.keys import KEYS, PRIVATE, Keys, read_keys
+from dibs.model.keys import KEYS, PRIVATE, Keys, read_keys, to_header
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY
 from dibs.schedules.records import Definition
 
@@ -29,6 +29,7 @@ class DerivedOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     #: Digests that change whenever equal arguments may get another key; "" without the option.
     unique: str = ""
     limit: str = ""
+    fair: str = ""
 
 
 class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -43,6 +44,9 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     selection: DerivedOptions = DerivedOptions()
     limit_name: str = ""
     skips: bool = False
+    #: In ms.
+    debounce: int = 0
+    max_wait: int = 0
 
 
 class Catalog(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,7 +93,7 @@ def follow(definition: Definition, catalog: Catalog) -> Definition:
     origin = _read_origin(template.headers.get(ORIGIN)) or _infer_origin(definition, task, catalog.queues)
     headers = {name: value for name, value in template.headers.items() if name != KEYS}
     if keys := _present_keys(read_keys(template.headers), origin, task):
-        headers[KEYS] = msgspec.to_builtins(keys)
+        headers[KEYS] = to_header(keys)
     if origin.selection.tags != task.selection.tags:
         headers = _without_selected_tags(headers, origin, has_more=bool(task.selection.tags))
     options = {name: getattr(task, name) for name in ("queue", "priority", "keep") if name not in origin.own}
@@ -133,13 +137,18 @@ def _present_keys(keys: Keys | None, origin: Origin, task: TaskEntry) -> Keys | 
     stored, present = origin.selection, task.selection
     if _KEY in origin.own or (present.unique and stored.unique == present.unique):
         keys = replace(keys, skips=task.skips, unique_label=PRIVATE if task.is_private else keys.unique_label)
+        keys = replace(keys, debounce=task.debounce, max_wait=task.max_wait)
     else:
-        keys = replace(keys, unique="", unique_label="", skips=False)
+        keys = replace(keys, unique="", unique_label="", skips=False, debounce=0, max_wait=0)
     if not present.limit or stored.limit != present.limit:
-        keys = replace(keys, limit="", by="", by_label="", running=1)
+        keys = keys.without_limit()
     elif task.is_private and keys.by_label:
         keys = replace(keys, by_label=PRIVATE)
-    return keys if keys.unique or keys.limit else None
+    if not present.fair or stored.fair != present.fair:
+        keys = replace(keys, fair="", fair_label="")
+    elif task.is_private and keys.fair:
+        keys = replace(keys, fair_label=PRIVATE)
+    return keys if keys.is_gated else None
 
 
 def _without_selected_tags(headers: dict[str, Any], origin: Origin, *, has_more: bool) -> dict[str, Any]:

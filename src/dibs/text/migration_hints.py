@@ -63,6 +63,7 @@ _OPTIONS: Advice = {
     "retry_backoff retry_backoff_max default_retry_delay min_backoff max_backoff": (
         "@app.task(backoff=Backoff(first=..., limit=...))"
     ),
+    "rate_limit": '@app.task(limit=Limit("name", rate=10, per=60))',
     "bind": "dibs.current_job() inside the task",
     "acks_late reject_on_worker_lost": "no option: a job is always acknowledged after it is done",
     "broker broker_url backend": "Dibs(url): one URL serves jobs and results",
