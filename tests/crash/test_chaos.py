@@ -177,6 +177,9 @@ def assert_limits_held(report):
     assert (limits["keys"], limits["unique_keys"]) == (20, 8)
     assert limits["jobs"] > 100
     assert limits["full_keys"] > 0
+    series = report["series"]
+    assert (series["over_rate"], series["out_of_order"], series["stale"]) == ([], [], [])
+    assert min(series["rated_starts"], series["ordered_jobs"], series["debounced_runs"]) > 0
 
 
 @pytest.mark.timeout(30 + SLACK + 30)

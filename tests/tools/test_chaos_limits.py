@@ -118,7 +118,7 @@ def test_faults_wait_for_workers_and_for_limited_jobs():
 
 
 def test_the_plan_mixes_limited_unique_and_plain_jobs_and_kills_the_owner():
-    orders = orders_by_id(PLAN, "r").values()
+    orders = [order for order in orders_by_id(PLAN, "r").values() if order.series is None]
 
     assert {order.key for order in orders} == {None, *range(KEYS)}
     assert Counter(order.unique_key for order in orders) == {None: 6000} | dict.fromkeys(range(240), 5)

@@ -42,6 +42,14 @@ unique jobs and limits:
   to show that this check then fails. Faults are skipped while the workers
   recover from earlier ones.
 
+rates, order and debouncing:
+  --limits also adds short series of calls whose key has a rate, an order or
+  debouncing. The records must show that no period has more starts than the
+  rate and its burst allow, that each ordered key runs in order through retries
+  and crashes, and that a run has the arguments of the last debounced call.
+  Starts that only a slow process has bunched do not count. After a kill of the
+  broker, an ordered job that has ended may run again.
+
 flows:
   With --flows, each job is the last one of a random flow, with results,
   fan-outs, retries and failures. The test also replays and drops dead letters,

@@ -37,9 +37,12 @@ class Account:
         self.firsts = 0
         #: When a task last showed that a key is not blocked, by the key's name.
         self.free: dict[str, float] = {}
-        #: When each confirmed call of the unique task began. It may have been merged, so it is not in `told`.
+        #: When each confirmed call of a unique task began. It may have been merged, so it is not in `told`.
         self.called: dict[str, float] = {}
         self._calling: dict[str, float] = {}
+        #: When the enqueue of each call of a series began, and when it was confirmed.
+        self.offered: dict[str, float] = {}
+        self.confirmed: dict[str, float] = {}
         #: When a producer got the confirmation that the job is stored.
         self.told: dict[str, float] = {}
         #: The jobs whose enqueue reported an uncertain result.
@@ -49,7 +52,7 @@ class Account:
         #: Each job's runs, in order of time.
         self.runs: dict[str, list[RecordedRun]] = {}
         self.done: set[str] = set()
-        #: The inputs that each run of a flow's job received, by the run's id.
+        #: The inputs that each run of a flow's job or a debounced job received, by the run's id.
         self.given: dict[str, str] = {}
         #: When the operator first saw each dead letter, and first replayed, dropped or cancelled each job.
         self.acted: dict[str, dict[str, float]] = {"letter": {}, "replay": {}, "drop": {}, "cancel": {}}
@@ -84,7 +87,11 @@ class Account:
         match event.kind:
             case "call":
                 self._calling[event.job] = event.at
+            case "offer":
+                self.offered[event.job] = event.at
             case "told":
+                if event.job in self.offered:
+                    self.confirmed[event.job] = event.at
                 if event.job in self._calling:
                     self.called[event.job] = self._calling.pop(event.job)
                 else:

@@ -13,7 +13,8 @@ from dibs.tools.chaos.tasks import ASYNC, EVENTS, PLAIN, PULSE, SOON, app, awork
 _PER_KEY = Limit("chaos", running=LIMIT).by("key")
 
 
-def _limited(key: int, order: PlannedJob) -> None:
+def run_planned(key: int, order: PlannedJob) -> None:
+    """Run a planned job as part of a task that has a key."""
     del key
     task, args = call_of(order)
     task(*args)
@@ -26,7 +27,7 @@ def _unique(key: int, unique_key: int, seconds: float) -> None:
 
 
 for _app in (plain_app, app):
-    _app.task(name="limited", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(_limited)
+    _app.task(name="limited", queue=PLAIN, backoff=SOON, limit=_PER_KEY)(run_planned)
     _app.task(name="unique", queue=PLAIN, backoff=SOON, limit=_PER_KEY, unique="unique_key")(_unique)
 
 

@@ -5,19 +5,14 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
 
 import msgspec
 
 from dibs.tools.chaos.account import Account, RecordedRun
 from dibs.tools.chaos.fault_injector import Strike
-from dibs.tools.chaos.plan import LIMIT, PlannedJob, order_id
-from dibs.tools.chaos.redelivery import SETTLING
+from dibs.tools.chaos.plan import LIMIT, SERIAL, PlannedJob, order_id
 from dibs.tools.chaos.server import Outage
-
-#: Seconds after a SIGKILL in which an executor's records are ignored. Linux closes a supervisor's files, which frees
-#: its keys, just before it kills the executors.
-_DYING = 1.0
+from dibs.tools.chaos.spans import Span, span_of
 
 
 class Overlap(msgspec.Struct, frozen=True):
@@ -46,15 +41,6 @@ class LimitReport(msgspec.Struct, frozen=True, kw_only=True):
     blocked_keys: list[str]
 
 
-class _Span(NamedTuple):
-    """An interval in which a job certainly ran."""
-
-    start: float
-    end: float
-    job: str
-    is_disconnected: bool
-
-
 class LimitCheck:
     """The recorded runs of each key."""
 
@@ -67,20 +53,25 @@ class LimitCheck:
         self._outages = outages
         self._limited: defaultdict[int | None, list[RecordedRun]] = defaultdict(list)
         self._unique: defaultdict[int | None, list[RecordedRun]] = defaultdict(list)
+        self._serial: defaultdict[str, list[RecordedRun]] = defaultdict(list)
+        self._called = {job: at for job, at in account.called.items() if self._order(job).unique_key is not None}
         for job, runs in account.runs.items():
             order = self._order(job)
             if order.key is not None:
                 self._limited[order.key] += runs
             if order.unique_key is not None:
                 self._unique[order.unique_key] += runs
+            if order.series is not None and order.series.rule in SERIAL:
+                self._serial[order.series.name] += runs
 
     def report(self, *, crashed: Collection[str], blocked: Sequence[str], is_whole: bool) -> LimitReport:
         """Return the result. `crashed` has the jobs that are rightly dead, and `blocked` the probes' result."""
         account = self._account
         limited = [(f"key {key}", LIMIT, list(self._starts(runs))) for key, runs in self._limited.items()]
         unique = [(f"unique key {key}", 1, list(self._starts(runs))) for key, runs in self._unique.items()]
+        serial = [(name, 1, list(self._starts(runs))) for name, runs in self._serial.items()]
         overlaps, allowed = [], 0
-        for name, most, starts in limited + unique:
+        for name, most, starts in limited + unique + serial:
             for spans in starts:
                 if sum(not span.is_disconnected for span in spans) > most:
                     overlaps.append(Overlap(name, [span.job for span in spans]))
@@ -90,8 +81,8 @@ class LimitCheck:
             jobs=sum(self._order(job).key is not None for job in account.told),
             keys=len(limited),
             full_keys=sum(any(len(spans) >= LIMIT for spans in starts) for _, _, starts in limited),
-            unique_calls=len(account.called),
-            unique_keys=len({self._order(job).unique_key for job in account.called}),
+            unique_calls=len(self._called),
+            unique_keys=len({self._order(job).unique_key for job in self._called}),
             unique_jobs=len({run.job for runs in self._unique.values() for run in runs}),
             overlaps=overlaps,
             allowed_overlaps=allowed,
@@ -105,26 +96,16 @@ class LimitCheck:
             key: max((run.start for run in runs if run.is_full or run.job in dead), default=-math.inf)
             for key, runs in self._unique.items()
         }
-        called = self._account.called
+        called = self._called
         return [job for job, at in called.items() if latest.get(self._order(job).unique_key, -math.inf) < at]
 
     def _order(self, job: str) -> PlannedJob:
         return self._orders[order_id(job)]
 
-    def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[_Span]]:
+    def _starts(self, runs: Sequence[RecordedRun]) -> Iterator[list[Span]]:
         """Yield the runs that were in progress at each start."""
-        running: list[_Span] = []
-        for span in sorted(map(self._span, runs)):
+        running: list[Span] = []
+        for span in sorted(span_of(run, self._strikes, self._outages) for run in runs):
             if span.start <= span.end:
                 running = [*(other for other in running if other.end > span.start), span]
                 yield running
-
-    def _span(self, run: RecordedRun) -> _Span:
-        last = run.end or run.pulse or run.start
-        kills = (each.at for each in self._strikes if run.pid in each.pids and each.at < last < each.at + _DYING)
-        end = min(kills, default=last)
-        is_disconnected = any(
-            outage.at <= end and run.start <= max(outage.until or math.inf, outage.at + SETTLING)
-            for outage in self._outages
-        )
-        return _Span(run.start, end, run.job, is_disconnected)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterator
-from typing import Literal, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 import msgspec
 
@@ -28,6 +28,15 @@ Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer"
 #: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `owner`
 #: kills the supervisor that coordinates unique jobs, limits and flows on RabbitMQ.
 FaultKind = Literal["executor", "supervisor", "session", "producer", "freeze", "stop", "everybody", "broker", "owner"]
+#: What holds for the jobs of a series. With `serial_rate`, the limit also has `running=1`.
+Rule = Literal["rate", "serial_rate", "slow_rate", "order", "debounce"]
+
+#: The seconds between two starts, and the burst. RabbitMQ stores the starts of a slow rate, but not the others.
+RATES: dict[Rule, tuple[float, int]] = {"rate": (0.2, 3), "serial_rate": (0.2, 1), "slow_rate": (6.0, 1)}
+#: The rules with which a key runs one job at a time.
+SERIAL: tuple[Rule, ...] = ("serial_rate", "order", "debounce")
+#: The options of the debounced task, in seconds.
+DEBOUNCE, MAX_WAIT = 0.2, 0.5
 
 #: How many of 400 jobs are of each kind.
 _JOBS: dict[Kind, int] = {
@@ -55,6 +64,29 @@ BROKER_EVERY = 20.0
 _KEY_WEIGHTS = (7, 2, 1)
 #: There is one unique key per `_JOBS_PER_UNIQUE` jobs. It gets `_CALLS` calls within `_CALLING` seconds.
 _JOBS_PER_UNIQUE, _CALLS, _CALLING = 25, 5, 0.1
+#: For each rule: there is one series per so many jobs. It has so many calls within so many seconds, and lasts about
+#: so many seconds. A run has no series that would take more than half of it.
+_SERIES: dict[Rule, tuple[int, int, float, float]] = {
+    "rate": (200, 10, 0.3, 2.0),
+    "serial_rate": (200, 8, 0.3, 2.0),
+    "slow_rate": (400, 3, 0.3, 15.0),
+    "order": (100, 8, 0.3, 2.0),
+    "debounce": (100, 6, 1.0, 1.5),
+}
+#: How many of 16 jobs of a series are of each kind, unless it is debounced or slow.
+_SERIES_JOBS: dict[Kind, int] = {"quick": 6, "medium": 5, "flaky": 3, "hopeless": 1, "killer": 1}
+
+
+class Series(NamedTuple):
+    """A few calls that share a key with a rate, an order or debouncing."""
+
+    rule: Rule
+    number: int
+
+    @property
+    def name(self) -> str:
+        """The key's name in the report."""
+        return f"{self.rule.replace('_', ' ')} {self.number}"
 
 
 class PlannedJob(msgspec.Struct, frozen=True):
@@ -71,6 +103,12 @@ class PlannedJob(msgspec.Struct, frozen=True):
     unique_key: int | None = None
     #: The flow whose last job it is.
     flow: tuple[Step, ...] = ()
+    series: Series | None = None
+
+    @property
+    def may_merge(self) -> bool:
+        """Whether the call may be merged into another job."""
+        return self.unique_key is not None or (self.series is not None and self.series.rule == "debounce")
 
 
 class PlannedBatch(msgspec.Struct, frozen=True):
@@ -140,7 +178,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             batches.append(tuple(orders[:size]))
             del orders[:size]
         times = sorted(dice.uniform(0, self.seconds * _PRODUCING) for _ in batches)
-        timed = sorted([*zip(times, batches, strict=True), *self._unique_calls(producer)], key=lambda each: each[0])
+        timed = [*zip(times, batches, strict=True), *self._unique_calls(producer), *self._series_calls(producer)]
+        timed.sort(key=lambda each: each[0])
         return [PlannedBatch(number, at, batch) for number, (at, batch) in enumerate(timed)]
 
     def _unique_calls(self, producer: int) -> Iterator[tuple[float, tuple[PlannedJob, ...]]]:
@@ -156,6 +195,20 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
                 if dice.randint(1, PRODUCERS) == producer:
                     yield at, (order,)
 
+    def _series_calls(self, producer: int) -> Iterator[tuple[float, tuple[PlannedJob, ...]]]:
+        """Yield a producer's share of the calls, in batches of one or two."""
+        dice = random.Random(f"{self.seed} series")
+        kinds = _deal(dice, _SERIES_JOBS)
+        for rule, (every, calls, calling, lasts) in _SERIES.items():
+            for number in range(math.ceil(self.jobs / every) if self.limits and 2 * lasts <= self.seconds else 0):
+                begin = dice.uniform(0, self.seconds * _PRODUCING - lasts)
+                orders = [_in_series(dice, kinds, Series(rule, number)) for _ in range(calls)]
+                while orders:
+                    at, size = begin + dice.uniform(0, calling), dice.choice((1, 1, 2))
+                    if dice.randint(1, PRODUCERS) == producer:
+                        yield at, tuple(orders[:size])
+                    del orders[:size]
+
     def faults(self) -> list[Fault]:
         """Return the faults in order of time, about one per second."""
         dice = random.Random(f"{self.seed} faults")
@@ -169,6 +222,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 def order_id(job: str) -> str:
     """Return the part of a job's id that identifies its `PlannedJob`."""
     return job.rpartition(".")[0]
+
+
+def producer_of(job: str) -> str:
+    """Return the part of a job's id that identifies its producer."""
+    return job.split(".")[1]
 
 
 def job_id(run: str, producer: int, handover: PlannedBatch, index: int, attempt: int) -> str:
@@ -203,6 +261,11 @@ def _order(dice: random.Random, kind: Kind) -> PlannedJob:
 def _with_key(dice: random.Random, order: PlannedJob, turn: int) -> PlannedJob:
     (key,) = dice.choices((turn, dice.randrange(KEYS), None), _KEY_WEIGHTS)
     return msgspec.structs.replace(order, key=key)
+
+
+def _in_series(dice: random.Random, kinds: Iterator[Kind], series: Series) -> PlannedJob:
+    order = _order(dice, "medium" if series.rule in {"debounce", "slow_rate"} else next(kinds))
+    return msgspec.structs.replace(order, series=series, delay=order.delay if series.rule == "order" else None)
 
 
 def _fault(dice: random.Random, at: float, kind: FaultKind) -> Fault:

@@ -17,6 +17,7 @@ from dibs.errors import BrokerError, HandoverUncertain
 from dibs.tools.chaos.flow_tasks import prepare_flow
 from dibs.tools.chaos.gated_tasks import gated_call_of
 from dibs.tools.chaos.plan import Plan, PlannedBatch, job_id
+from dibs.tools.chaos.series_tasks import series_call_of
 from dibs.tools.chaos.tasks import EVENTS, app, call_of
 from dibs.tools.harness.event_log import Evidence
 
@@ -58,14 +59,18 @@ def produce(brief: Brief) -> None:
 
 def _hand_over(brief: Brief, handover: PlannedBatch, attempt: int) -> bool:
     """Try once to enqueue a batch. Return True if the jobs are or may be stored."""
-    calls = []
+    calls, is_enforced = [], brief.plan.limits == "enforced"
     ids = [job_id(brief.run, EVENTS.number, handover, index, attempt) for index in range(len(handover.orders))]
     for name, order in zip(ids, handover.orders, strict=True):
         if order.flow:
             calls.append(prepare_flow(name, order.flow))
             continue
-        task, args = gated_call_of(order) if brief.plan.limits == "enforced" else call_of(order)
-        if order.unique_key is not None:
+        if order.series is None:
+            task, args = gated_call_of(order) if is_enforced else call_of(order)
+        else:
+            task, args = series_call_of(name, order, order.series, is_enforced=is_enforced)
+            EVENTS.write("offer", name)
+        if order.may_merge:
             EVENTS.write("call", name)  # its run may start before `enqueue` returns
         calls.append(task.using(id=name, delay=order.delay).prepare(*args))
     try:

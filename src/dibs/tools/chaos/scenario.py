@@ -33,6 +33,7 @@ from dibs.tools.chaos.plan import LONGEST_DELAY, PRODUCERS, Plan, PlannedJob, or
 from dibs.tools.chaos.probes import Probes
 from dibs.tools.chaos.processes import WORKERS, Processes
 from dibs.tools.chaos.producer import Brief
+from dibs.tools.chaos.series import SeriesCheck
 from dibs.tools.chaos.server import Server
 from dibs.tools.chaos.tasks import ASYNC, NAMESPACE, PLAIN, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
@@ -106,7 +107,7 @@ def run_chaos(options: ChaosOptions) -> int:
         evidence.mkdir()
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
-        module = "flow_tasks" if options.plan.has_flows else "gated_tasks" if options.plan.limits else "tasks"
+        module = "flow_tasks" if options.plan.has_flows else "series_tasks" if options.plan.limits else "tasks"
         fleet = Processes(directory, evidence, url, module=module)
         trial = _Trial(options, directory, fleet, evidence, interruption)
         stack.callback(trial.leave)
@@ -291,8 +292,10 @@ class _Trial:
             return not (self._dead or FlowCheck(self._account, self._orders).unfinished)
         if self._plan.limits is None:
             return True
-        check = LimitCheck(self._account, self._orders, self._injector.strikes, self._server.outages)
-        return not check.open_calls(self._dead) and self._probes.run()
+        facts = self._account, self._orders, self._injector.strikes, self._server.outages
+        if LimitCheck(*facts).open_calls(self._dead) or SeriesCheck(*facts).stale(self._dead):
+            return False
+        return self._probes.run()
 
     def _close(self, *, is_whole: bool) -> int:
         """Clean up and report, after all processes have ended."""

@@ -15,6 +15,7 @@ from dibs.tools.chaos.limits import LimitCheck, LimitReport
 from dibs.tools.chaos.plan import LIMIT, Plan, PlannedJob, order_id
 from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
+from dibs.tools.chaos.series import SeriesCheck, SeriesReport
 from dibs.tools.chaos.server import Outage
 from dibs.tools.chaos.ticks import TickReport
 from dibs.tools.harness.table import Line
@@ -88,6 +89,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     ticks: TickReport
     #: None without `--limits`.
     limits: LimitReport | None
+    series: SeriesReport | None
     #: None without `--flows`. With it, the other fields count the last job of each flow.
     flows: FlowReport | None
 
@@ -97,6 +99,10 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
         jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused]
         if self.limits is not None:
             jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
+        if (series := self.series) is not None:
+            jobs += [
+                job for breach in (*series.over_rate, *series.out_of_order, *series.stale) for job in breach.jobs
+            ]
         if (flows := self.flows) is not None:
             jobs = [*flows.started_early, *flows.wrong_arguments, *flows.fanned_out_twice, *flows.unfinished, *jobs]
         return list(dict.fromkeys(jobs))
@@ -120,6 +126,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
     wrongly = [job for job in set_aside if not _is_expected(account, findings, job)]
     stored = {flow_of(job) for job in (*account.runs, *dead)}
     done = account.done & account.told.keys()
+    limits, series = _judge_keys(account, findings) if plan.limits else (None, None)
     return Verdict(
         seed=plan.seed,
         jobs=plan.jobs,
@@ -140,17 +147,21 @@ def judge(account: Account, findings: Findings) -> Verdict:
         begun=_distribution(len(account.runs.get(job, ())) for job in account.told),
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
         ticks=findings.ticks,
-        limits=_judge_limits(account, findings) if plan.limits else None,
+        limits=limits,
+        series=series,
         flows=FlowCheck(account, findings.orders).report(is_whole=findings.is_whole) if plan.has_flows else None,
         redelivery=measure(account, findings.strikes, findings.outages),
         surprises=[one for one in findings.surprises if not _is_excused(one, findings.outages)],
     )
 
 
-def _judge_limits(account: Account, findings: Findings) -> LimitReport:
+def _judge_keys(account: Account, findings: Findings) -> tuple[LimitReport, SeriesReport]:
     crashed = {job for job in findings.dead.keys() & account.runs.keys() if _is_expected(account, findings, job)}
-    check = LimitCheck(account, findings.orders, findings.strikes, findings.outages)
-    return check.report(crashed=crashed, blocked=findings.blocked, is_whole=findings.is_whole)
+    facts = account, findings.orders, findings.strikes, findings.outages
+    return (
+        LimitCheck(*facts).report(crashed=crashed, blocked=findings.blocked, is_whole=findings.is_whole),
+        SeriesCheck(*facts).report(crashed=crashed, is_whole=findings.is_whole),
+    )
 
 
 def _is_expected(account: Account, findings: Findings, job: str) -> bool:
@@ -197,6 +208,8 @@ def lines(report: Verdict) -> list[Line]:
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.limits is not None:
         rows += _limit_lines(report.limits)
+    if report.series is not None:
+        rows += _series_lines(report.series)
     if report.flows is not None:
         rows += _flow_lines(report.flows)
     if report.is_whole:
@@ -221,6 +234,23 @@ def _limit_lines(limits: LimitReport) -> list[Line]:
     if limits.allowed_overlaps:
         rows.append(Line("allowed overlaps", str(limits.allowed_overlaps), "with jobs of disconnected workers"))
     return rows
+
+
+def _series_lines(series: SeriesReport) -> list[Line]:
+    return [
+        Line("starts with a rate", str(series.rated_starts), f"{series.rated_keys} keys"),
+        _none("over the rate", [breach.key for breach in series.over_rate]),
+        Line(
+            "ordered jobs", str(series.ordered_jobs), f"{series.ordered_keys} keys; {series.ordered_reruns} ran again"
+        ),
+        _none("out of order", list(dict.fromkeys(breach.key for breach in series.out_of_order))),
+        Line(
+            "debounced calls",
+            str(series.debounced_calls),
+            f"{series.debounced_keys} keys; {series.debounced_runs} runs",
+        ),
+        _none("stale arguments", [breach.key for breach in series.stale]),
+    ]
 
 
 def _flow_lines(flows: FlowReport) -> list[Line]:
