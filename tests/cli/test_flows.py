@@ -1,8 +1,13 @@
 """Flows as `dibs job` and `dibs jobs` show them."""
 
+import json
 from contextlib import closing
 
+from dibs import Ended
 from tests.conformance.flowing import Mill
+
+
+def report(value, ends: list[Ended[int]], text): ...
 
 
 def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
@@ -19,6 +24,18 @@ def test_a_pending_job_shows_its_progress_and_its_inputs(shell):
     assert "\n  and 2 more\n" in page
     assert member["flow"]["needed_by"]["first"] == [{"id": job.id, "task": "total", "status": "pending"}]
     assert [each["id"] for each in shell.ok("jobs", "--state", "pending", "--json").json()["jobs"]] == [job.id]
+
+
+def test_the_arguments_of_a_pending_job_name_its_inputs(shell):
+    with closing(shell.open()) as app:
+        mill = Mill(app)
+        first, second = mill.number.using(id='a"\\1').prepare(1), mill.number.prepare(2)
+        job = app.task(name="report")(report).enqueue(first.output, [second.ended], "dibs-input:x:output:0")
+
+    arguments = json.loads(shell.ok("job", job.id).out.partition("\narguments:\n")[2])
+
+    shown = [f"<output of {first.id}>", [f"<end of {second.id}>"], "dibs-input:x:output:0"]
+    assert arguments == {"args": shown, "kwargs": {}}
 
 
 def test_a_stalled_job_names_its_cause_and_a_command_that_continues_the_flow(shell):

@@ -19,6 +19,7 @@ def test_a_pending_job_that_stalls_leads_to_its_cause_and_replays_it(browser, sc
         inputs = page.get_by_role("region", name="Waits for")
         expect(inputs).to_contain_text("number: 25 enqueued")
         expect(inputs).to_contain_text("and 5 more")
+        expect(page.get_by_role("region", name="Arguments")).to_contain_text("<output of 24 ")
         mill.drain("dead", job)
         expect(inputs.get_by_role("listitem").first).to_contain_text("dead")
         expect(page.locator("[data-key=cause]")).to_contain_text("7 is broken")

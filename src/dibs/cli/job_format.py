@@ -147,9 +147,16 @@ def as_page(
     if info.status == "done":
         shown = info.note or "none" if info.result is None else pretty(info.result)
         lines += ["", "result:", _PRIVATE if info.is_private else shown]
-    shown = _PRIVATE if info.is_private else info.note or "not kept" if info.body is None else pretty(info.body)
-    lines += ["", "arguments:" if info.task else "body:", shown]
+    lines += ["", "arguments:" if info.task else "body:", _PRIVATE if info.is_private else _body(info)]
     return visible("\n".join(lines))
+
+
+def _body(info: JobInfo) -> str:
+    from dibs.model.flows import readable_body  # noqa: PLC0415
+
+    if info.body is None:
+        return info.note or "not kept"
+    return pretty(readable_body(info.body) if info.task else info.body)
 
 
 def _blocker(blocker: Blocker) -> list[str]:

@@ -38,6 +38,7 @@ __all__ = [
     "known_arguments",
     "membership_of",
     "problem_of",
+    "readable_body",
     "release",
     "result_of",
     "with_membership",
@@ -267,6 +268,21 @@ def known_arguments(message: Message) -> tuple[list[msgspec.Raw | None], dict[st
     return list(map(known, args)), {name: known(value) for name, value in kwargs.items()}
 
 
+def readable_body(body: bytes) -> bytes:
+    """Return a body for people: with `<output of ID>` or `<end of ID>` for each placeholder, and without `inputs`."""
+    parts = _decode(body, b'"inputs"')
+    if parts is None or (inputs := parts.inputs) is None:
+        return body
+
+    def describe(found: re.Match[bytes]) -> bytes:
+        if (position := int(found[2])) >= len(inputs.jobs):
+            return found[0]
+        return msgspec.json.encode(f"<{'end' if found[1] == b'ended' else 'output'} of {inputs.jobs[position][0]}>")
+
+    placeholder = b'"%b(output|ended):([0-9]{1,9})"' % re.escape(_opening(inputs.marker).encode())
+    return re.sub(placeholder, describe, _write(parts.args, parts.kwargs, parts.result))
+
+
 def death_detail(reason: str, error: str | None) -> str:
     """Return `InputEnd.detail` of a dead job, as in "failed: KeyError: 'a'". Pass no error for a private job."""
     said = ": ".join(part for part in map(str.strip, raised_in(error or "")) if part)
@@ -303,11 +319,15 @@ def _opening(marker: str) -> str:
 
 
 def _read(message: Message, key: bytes) -> _Body | None:
+    return _decode(message.body, key)
+
+
+def _decode(body: bytes, key: bytes) -> _Body | None:
     """Return the parts of a body that may have this key."""
-    if message.body.find(key) < 0:
+    if body.find(key) < 0:
         return None
     try:
-        return _BODY.decode(message.body)
+        return _BODY.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 

@@ -11,7 +11,7 @@ from dibs.dashboard.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty, whole
-from dibs.ledger.job_info import JobInfo
+from dibs.model.flows import readable_body
 from dibs.model.message import now_ms
 
 
@@ -28,6 +28,7 @@ def look(source: DataSource, query: JobQuery) -> Shown:
     now = now_ms()
     if job is None:
         return {"board": board, "job": None, "now": now}
+    body = readable_body(job.body) if job.body and job.task else job.body
     return {
         "board": board,
         "job": job,
@@ -36,8 +37,8 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "place": source.place(job),
         "count_by_task": count_by_task,
         "life": draw(job, now),
-        "arguments": _arguments(job, source.parameters(job.task)),
-        "body": None if job.body is None else pretty(job.body),
+        "arguments": None if job.task is None else _arguments(body, source.parameters(job.task)),
+        "body": None if body is None else pretty(body),
         "result": None if job.result is None else pretty(job.result),
         "error": None if job.error is None else clip(job.error),
         "headers": [
@@ -47,12 +48,12 @@ def look(source: DataSource, query: JobQuery) -> Shown:
     }
 
 
-def _arguments(job: JobInfo, names: list[str]) -> list[tuple[str, str]] | None:
+def _arguments(body: bytes | None, names: list[str]) -> list[tuple[str, str]] | None:
     """Return a call's arguments one by one, by name, or place where nobody knows that; None: the body is no call."""
-    if job.body is None or job.task is None or len(job.body) > LONGEST:
+    if body is None or len(body) > LONGEST:
         return None
     try:
-        call: Any = json.loads(job.body)
+        call: Any = json.loads(body)
         match call:
             case {"args": list(args), "kwargs": dict(kwargs)}:
                 places = [*names, *map(str, range(len(names) + 1, len(args) + 1))]
