@@ -31,7 +31,7 @@ def run(shop, count):
 
 
 @pytest.mark.parametrize(
-    "limit", [None, Limit("api", running=1), Limit("api", rate=200, per=1)], ids=["alone", "running", "rate"]
+    "limit", [None, Limit("web", running=1), Limit("web", rate=200, per=1)], ids=["alone", "running", "rate"]
 )
 def test_tenants_take_turns_and_age_decides_within_a_turn(shop, limit):
     enqueue(shop.task("sync", fair="key", limit=limit), "aaaabbc")
@@ -83,7 +83,7 @@ def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
 
 
 def test_a_tenant_whose_key_is_full_holds_up_no_other(shop):
-    sync = shop.task("sync", fair="key", limit=Limit("api", running=1).by("key"))
+    sync = shop.task("sync", fair="key", limit=Limit("web", running=1).by("key"))
     first, *_ = enqueue(sync, "aaa")
     shop.start(first)
 

@@ -11,7 +11,7 @@ from tests.conformance.gated import Shop
 from tests.support.waiting import until
 
 HOUR = 3600
-HOURLY = Limit("api", rate=1, per=HOUR)
+HOURLY = Limit("web", rate=1, per=HOUR)
 #: In ms. The clocks of the test and of the broker are both rounded.
 ROUNDING = 2
 
@@ -42,7 +42,7 @@ def test_a_rate_holds_over_all_workers_and_a_waiting_job_takes_no_slot(shop):
     shop.start(call.enqueue(8), shop.plain.enqueue(7), on=other)
 
     assert shop.starts_nothing(other)
-    shop.has("api", running=1, waiting=39)
+    shop.has("web", running=1, waiting=39)
 
 
 def test_a_job_that_waits_for_a_rate_is_ready_and_says_why(shop):
@@ -53,16 +53,16 @@ def test_a_job_that_waits_for_a_rate_is_ready_and_says_why(shop):
 
     shop.end(first)
 
-    shop.has("api", waiting=1)
+    shop.has("web", waiting=1)
     assert shop.starts_nothing()
-    shop.until(lambda: [(each.name, each.label) for each in gate.blockers(second.id)] == [("api", "key=7")])
+    shop.until(lambda: [(each.name, each.label) for each in gate.blockers(second.id)] == [("web", "key=7")])
     shop.until(lambda: gate.report().blocked == {"default": 1})
     shop.until(lambda: shop.app.broker.queues(["default"])[0].ready == 1)
     assert (second.status(), second.info().attempt) == ("ready", 1)
 
 
 def test_starts_are_spaced_evenly_without_another_event_to_wake_the_workers(shop):
-    call = shop.task("call", limit=Limit("api", rate=5, per=0.2))
+    call = shop.task("call", limit=Limit("web", rate=5, per=0.2))
     shop.consume()
     before = now_ms()
 
@@ -73,7 +73,7 @@ def test_starts_are_spaced_evenly_without_another_event_to_wake_the_workers(shop
 
 
 def test_a_burst_starts_at_once_and_no_job_more(shop):
-    call = shop.task("call", limit=Limit("api", rate=5, per=5 * HOUR, burst=3))
+    call = shop.task("call", limit=Limit("web", rate=5, per=5 * HOUR, burst=3))
 
     jobs = [call.enqueue(key) for key in range(5)]
 
@@ -85,16 +85,16 @@ def test_a_rate_is_remembered_while_its_key_has_no_jobs(shop):
     call = shop.task("call", limit=HOURLY)
     shop.start(first := call.enqueue(1))
     shop.end(first)
-    shop.has("api")
+    shop.has("web")
 
     shop.task("another", limit=HOURLY).enqueue(2)
 
-    shop.has("api", waiting=1)
+    shop.has("web", waiting=1)
     assert shop.starts_nothing()
 
 
 def test_idle_time_earns_no_more_than_the_burst(shop):
-    call = shop.task("call", limit=Limit("api", rate=25, per=1, burst=2))
+    call = shop.task("call", limit=Limit("web", rate=25, per=1, burst=2))
     call.enqueue(0)
     start_times(shop, 1, idle_since := now_ms())
     until(lambda: now_ms() > idle_since + 200)
@@ -107,18 +107,18 @@ def test_idle_time_earns_no_more_than_the_burst(shop):
 
 
 def test_a_retry_counts_as_a_start(shop):
-    job = shop.task("call", limit=Limit("api", rate=2, per=2 * HOUR, burst=2)).enqueue(7)
+    job = shop.task("call", limit=Limit("web", rate=2, per=2 * HOUR, burst=2)).enqueue(7)
 
     for attempt in (1, 2):
         assert shop.start(job).message.attempt == attempt
         shop.fail(job, 0)
 
-    shop.has("api", waiting=1)
+    shop.has("web", waiting=1)
     assert shop.starts_nothing()
 
 
 def test_a_job_that_waits_for_another_key_uses_none_of_the_rate(shop):
-    call = shop.task("call", unique="key", limit=Limit("api", rate=3, per=3 * HOUR, burst=3, running=2))
+    call = shop.task("call", unique="key", limit=Limit("web", rate=3, per=3 * HOUR, burst=3, running=2))
     shop.start(first := call.enqueue(7))
     same_key, second, third = call.enqueue(7), call.enqueue(8), call.enqueue(9)
     shop.start(second)
@@ -127,18 +127,18 @@ def test_a_job_that_waits_for_another_key_uses_none_of_the_rate(shop):
     shop.end(first)
     shop.end(second)
 
-    shop.has("api", waiting=2)
+    shop.has("web", waiting=2)
     shop.start(same_key)
     assert shop.starts_nothing()
     assert third.status() == "ready"
 
 
 def test_priority_decides_which_job_gets_the_next_start(shop):
-    call = shop.task("call", limit=Limit("api", rate=50, per=1))
+    call = shop.task("call", limit=Limit("web", rate=50, per=1))
 
     jobs = [call.using(priority=priority).enqueue(7) for priority in (4, 0, 9, 4)]
 
-    shop.has("api", waiting=4)
+    shop.has("web", waiting=4)
     assert [shop.start_next().id for _ in jobs] == [jobs[index].id for index in (2, 0, 3, 1)]
 
 
@@ -153,12 +153,12 @@ def test_a_job_expires_while_it_waits_for_a_rate(shop):
 
 @pytest.mark.parametrize("terms", [{"running": 4}, {"rate": 100, "per": 1}], ids=["running", "rate"])
 def test_a_pause_closes_one_key_for_all_workers(shop, terms):
-    call = shop.task("call", limit=Limit("api", **terms).by("key"))
+    call = shop.task("call", limit=Limit("web", **terms).by("key"))
     shop.start(refused := call.enqueue(7))
 
     shop.fail(refused, HOUR, pauses_limit=True)
 
-    shop.has("api", delayed=1)
+    shop.has("web", delayed=1)
     waiting, other = call.enqueue(7), shop.consume()
     shop.until(lambda: shop.app.broker.gate.blockers(waiting.id))
     shop.start(call.enqueue(8), on=other)
@@ -166,7 +166,7 @@ def test_a_pause_closes_one_key_for_all_workers(shop, terms):
 
 
 def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
-    call = shop.task("call", limit=Limit("api", running=1, rate=25, per=1, burst=2))
+    call = shop.task("call", limit=Limit("web", running=1, rate=25, per=1, burst=2))
     refused, *others = (call.enqueue(key) for key in range(4))
     shop.start(refused)
     before, attempts, times = now_ms(), {}, []
@@ -183,26 +183,26 @@ def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
 
 
 def test_a_shorter_pause_does_not_end_a_longer_one(shop):
-    call = shop.task("call", limit=Limit("api", running=2))
+    call = shop.task("call", limit=Limit("web", running=2))
     long, short = call.enqueue(1), call.enqueue(2)
     shop.start(long, short)
 
     shop.fail(long, HOUR, pauses_limit=True)
     shop.fail(short, 0.001, pauses_limit=True)
 
-    shop.has("api", waiting=1, delayed=1)
+    shop.has("web", waiting=1, delayed=1)
     assert shop.starts_nothing()
 
 
 def test_the_last_attempt_pauses_its_key_too(shop):
-    @shop.app.task(name="call", limit=Limit("api", running=1), retries=0)
+    @shop.app.task(name="call", limit=Limit("web", running=1), retries=0)
     def call():
         raise Retry(delay=HOUR, pause_limit=True)
 
     drain_until(shop.app, "dead", call.enqueue())
 
     waiting = call.enqueue()
-    shop.has("api", waiting=1)
+    shop.has("web", waiting=1)
     assert shop.starts_nothing()
     assert shop.app.broker.gate.blockers(waiting.id)
 
@@ -215,5 +215,5 @@ def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):
     shop.end(source)
 
     assert shop.start_next().task == "call"
-    shop.has("api", running=1, waiting=1)
+    shop.has("web", running=1, waiting=1)
     assert shop.starts_nothing()
