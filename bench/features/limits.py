@@ -34,7 +34,7 @@ def work(key: int) -> float:  # noqa: ARG001
 
 plain = app.task(name="plain")(work)
 limited = app.task(name="limited", limit=pair)(work)
-both = app.task(name="both", unique="key", limit=pair, keep=0)(work)
+app.task(name="both", unique="key", limit=pair, keep=0)(work)
 
 
 @app.task(name="serial", limit=single)
@@ -76,11 +76,11 @@ def measure_speed(store: Store, scale: int) -> None:
     print(f"{store.value}, beside {BACKLOG // scale:,} jobs of one key: {ratio:.2f} of their rate (target 0.8)")
 
 
-def measure_growth(store: Store, keys: int, gauges: dict[str, Callable[[], int]]) -> None:
-    """Run jobs that each have a new unique key and a new key of a limit. Print each gauge's mean per quarter."""
+def measure_growth(store: Store, keys: int, gauges: dict[str, Callable[[], int]], *tasks: str) -> None:
+    """Run jobs of these tasks in turn, each with new keys. Print each gauge's mean per quarter."""
     samples: dict[str, list[list[int]]] = {name: [[], [], [], []] for name in gauges}
     for done in range(0, keys, BATCH):
-        app.enqueue_many(both.prepare(key) for key in range(done, done + BATCH))
+        app.enqueue_many(app.tasks[tasks[key % len(tasks)]].prepare(key) for key in range(done, done + BATCH))
         limited.using(keep=5).enqueue(-1).result(PATIENCE)
         for name, read in gauges.items():
             samples[name][4 * done // keys].append(read())
@@ -118,7 +118,7 @@ def measure(store: Store, scale: int, *, is_growth: bool) -> None:
             dibs_worker("bench.features.limits:app", app.url)
         ).memory_bytes
         if is_growth:
-            measure_growth(store, 1_000_000 // scale, gauges)
+            measure_growth(store, 1_000_000 // scale, gauges, "both")
         else:
             measure_speed(store, scale)
 
