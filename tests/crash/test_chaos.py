@@ -212,6 +212,7 @@ def test_the_check_fails_if_the_limit_is_not_enforced(tmp_path):
     report = chaos(*LIMITS, "unenforced", "--seconds", "5", directory=tmp_path, code=4)
 
     assert any(overlap["key"].startswith("key") for overlap in report["limits"]["overlaps"])
+    assert report["series"]["out_of_order"]
     assert report["lost"] == []
 
 
