@@ -64,7 +64,10 @@ class Limit:
         self._name = check_limit_name(name)
         self._terms = _add_rate(name, _check_concurrency(name, running, ordered), rate, per, burst)
         if running is None and rate is None and not ordered:
-            raise BadOption(f"Limit {name!r} limits nothing. Give it running=, rate= or ordered=True.")
+            raise BadOption(
+                f"Limit {name!r} limits nothing. Without rate= or ordered=True, running= must be an integer from 1 "
+                f"to {MAX_RUNNING:,}."
+            )
         self._parameters: Sources = ()
 
     def __repr__(self) -> str:

@@ -63,6 +63,32 @@ def test_only_the_keys_that_the_task_would_still_give_stay(options, kept):
     assert (bool(keys.unique), keys.limit, keys.skips) == kept
 
 
+@pytest.mark.parametrize(
+    ("options", "label"),
+    [
+        ({"fair": "tenant"}, "tenant=7"),
+        ({"fair": "tenant", "private": True}, "private"),
+        ({"fair": "region"}, None),
+        ({}, None),
+    ],
+)
+def test_a_fair_value_stays_while_the_task_would_give_it(options, label):
+    definition = put(deploy(fair="tenant", limit=Limit("api", rate=5)))
+
+    keys = read_keys(follow(definition, deploy(**options)).template.headers)
+
+    assert (keys and (keys.fair_label, keys.limit, keys.rate)) == (label and (label, "", 0))
+
+
+@pytest.mark.parametrize(("debounce", "waits"), [(None, (0, 0)), (2, (2000, 20_000))])
+def test_a_stored_call_gets_the_present_debounce(debounce, waits):
+    definition = put(deploy(unique=Unique("tenant", debounce=5)))
+
+    keys = read_keys(follow(definition, deploy(unique=Unique("tenant", debounce=debounce))).template.headers)
+
+    assert (keys.debounce, keys.max_wait, keys.first_call) == (*waits, 0)
+
+
 @pytest.mark.parametrize("is_from_0_2", [False, True])
 def test_the_key_and_the_tags_of_the_call_stay(is_from_0_2):
     old = deploy(unique="tenant", tags="tenant")

@@ -121,6 +121,9 @@ def sync(customer: int) -> None: ...
 
 hooked.task(unique=Unique(by=Header("tenant")), tags=["order", Header("tenant")])
 hooked.task(unique=())
+hooked.task(limit=Limit("github", rate=0.5, per=3600, burst=10), fair=("account", Header("tenant")))
+hooked.task(limit=Limit("books", ordered=True), fair="account")
+hooked.task(unique=Unique(by="document", debounce=0.5, max_wait=60))
 
 
 @hooked.task(tags="order", retries=1)

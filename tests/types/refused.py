@@ -41,6 +41,7 @@ app.task(keep="1d")  # refused
 resize.using(private=True)  # refused
 app.job(7)  # refused
 app.task(unique=Header(7))  # refused
+app.task(fair=True)  # refused
 app.task(name=Header("tenant"))  # refused
 app.task(timout=3)  # refused
 Dibs(defaults={"timout": 3})  # refused
