@@ -22,6 +22,7 @@ from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import ResultPending
 from dibs.ledger.job_info import Ending
+from dibs.model.merging import is_debounced
 from dibs.model.message import Message, now_ms
 from dibs.testing.awaiting import AwaitingConsumer
 from dibs.testing.history import History, RecordedJob
@@ -65,7 +66,7 @@ class SandboxBroker(SqlBroker):
         If a signal handler or finalizer has interrupted a use of the database, they run when that use ends. Until
         then they may not be stored, and a job in another thread could not get the lock.
         """
-        merged = super().send(messages)
+        merged = self._store(messages)
         ids = [message.id for message in messages if message.id not in (merged or ())]
         database, jobs = self.engine.database, self._history.jobs
         with database.read():
@@ -76,8 +77,14 @@ class SandboxBroker(SqlBroker):
         """Store messages once the connection's transaction has committed."""
         with self.engine.session():
             self.engine.check(NewJobs(messages, ""))
-        send = super().send
-        self._observer.transactions.on_commit(connection, lambda: send(messages))
+        self._observer.transactions.on_commit(connection, lambda: self._store(messages))
+
+    def _store(self, messages: Sequence[Message]) -> Merged:
+        merged = super().send(messages)
+        for call in messages:
+            if merged and call.id in merged and is_debounced(call):
+                self._history.jobs[merged[call.id]].take_over(call)
+        return merged
 
     def awaiting(self, job: RecordedJob | None) -> SandboxBroker:
         """Return a view of this broker whose consumers deliver this job first, and nothing after it."""
@@ -148,7 +155,7 @@ class _Ledger(SqlLedger):
         self._observer.on_wait(self._broker, job)
         status = job.read().status
         is_stuck = status == "delayed" or (status == "pending" and not self._broker.count_consumers())
-        if self._observer.is_eager and is_stuck:
+        if self._observer.is_eager and (is_stuck or self._timed_cause(job.message.id)):
             raise self._pending(job)
         ending = super().watch(job.message.id, is_ours=is_ours)
         if ending.done():
@@ -168,14 +175,26 @@ class _Ledger(SqlLedger):
             if not ending.cancelled():
                 bounded.set_result(ending.result())
 
+    def _timed_cause(self, job_id: str) -> str:
+        """Return what a ready job waits for, if only the clock can end the wait; otherwise ""."""
+        for blocker in self._broker.gate.blockers(job_id):
+            if blocker.reason in {"rate", "pause"}:
+                return f"the {blocker.reason} of limit {blocker.name!r}"
+            if blocker.behind and (first := self._broker.find(blocker.behind)) and first.read().status == "delayed":
+                return f"the delayed job {blocker.behind}, which is before it in the order"
+        return ""
+
     def _pending(self, recorded: RecordedJob) -> ResultPending:
         job, status = recorded.read()
         if status == "delayed":
-            why = f"It waits for its {'retry' if job.attempt > 1 else 'delay'}. Call the sandbox's advance()."
+            cause = "retry" if job.attempt > 1 else "debounce" if is_debounced(job) else "delay"
+            why = f"It waits for its {cause}. Call the sandbox's advance()."
         elif status == "pending":
             why = "It waits for other jobs of its flow. Call the sandbox's drain(), or advance() for a delay."
         elif any(queue.name == job.queue and queue.is_paused for queue in self._broker.queues()):
             why = f"Queue {job.queue!r} is paused."
+        elif cause := self._timed_cause(job.id):
+            why = f"It waits for {cause}. Call the sandbox's advance()."
         elif self._observer.is_eager:
             why = "It waits for a running job to end."
         else:

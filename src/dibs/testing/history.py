@@ -54,7 +54,7 @@ class JobState(NamedTuple):
 
 
 class RecordedJob:
-    """One job, from its enqueue on. `message` is the one that was enqueued."""
+    """One job, from its enqueue on. `message` is the one that was enqueued, or has the last debounced call."""
 
     def __init__(self, database: Database, message: Message) -> None:
         self.message = message
@@ -85,6 +85,10 @@ class RecordedJob:
             error=None if self.message.is_private or is_stalled else error,
         )
         return JobState(message, "ready" if status == "delayed" and (due or 0) <= now_ms() else status)
+
+    def take_over(self, call: Message) -> None:
+        """Note the arguments and headers of a debounced call that was merged into this job."""
+        self.message = msgspec.structs.replace(self.message, body=call.body, headers=call.headers)
 
     def freeze(self) -> None:
         """Keep the state of this deleted job, because a new job has taken its id."""
