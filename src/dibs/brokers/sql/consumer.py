@@ -21,6 +21,7 @@ from dibs.errors import BrokerBusy, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
+from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.outcome import ERROR_BYTES, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
@@ -63,7 +64,7 @@ class SqlConsumer:
         self._held: dict[Receipt, Delivery] = {}
         #: The held deliveries that have a cancel request.
         self._cancelled: dict[Receipt, Delivery] = {}
-        self._undeclared: dict[str, int] = {}
+        self._undeclared: dict[str, Declared] = {}
 
     @property
     def held(self) -> KeysView[Receipt]:
@@ -73,12 +74,13 @@ class SqlConsumer:
     def succeed(self, earlier: SqlConsumer, held: Collection[Receipt]) -> None:
         """Continue for a consumer that has lost its connection, with those of its deliveries that are `held`."""
         self._claims = earlier._claims
+        self._claimer.ordered = earlier._claimer.ordered
         self._held = {receipt: earlier._held[receipt] for receipt in held}
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
 
-    def declare_limits(self, limits: Mapping[str, int]) -> None:
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """See `Consumer.declare_limits`."""
         self._undeclared = dict(limits)
         with suppress(BrokerBusy):  # the next claim tries again
@@ -176,7 +178,7 @@ class SqlConsumer:
     def _declare(self) -> None:
         with transaction(self._session, self._prefix) as changing:
             numbers.declare(self._connection, self._prefix, self._session.id, self._undeclared)
-            changing.wake_blocked()
+            changing.apply_terms()
         self._undeclared = {}
 
     def _look_for_cancels(self) -> None:
@@ -251,7 +253,7 @@ class SqlConsumer:
         if not mine:
             return lost
         with self._settling(mine) as changing:
-            recorded = changing.settle(mine, self._name)
+            recorded = changing.settle(mine, self._name, self._claimer.ordered)
             # Before the wake-ups, after which these workers no longer count as idle.
             rivals = [
                 queue for queue in recorded.blocked if queue not in self._queues and session.has_idle_worker(queue)

@@ -1,4 +1,4 @@
-"""Paces the deletion of finished jobs whose `keep` has passed, and of finished flows."""
+"""Paces the deletion of finished jobs whose `keep` has passed, of finished flows, and of idle keys' paces."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import math
 import time
 
 from dibs.brokers.sql.engine import Session
+from dibs.brokers.sql.gate.pace_table import UNUSED_TIMERS
 from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.sql.transitions import Transaction
 
@@ -14,10 +15,12 @@ _AT_ONCE, _EVERY = 500, 1.0
 #: An idle worker with more to delete rests this many times as long as the last transaction took.
 _REST = 4
 
-# Served by dibs_flows_over.
-_FINISHED_FLOW = (
-    "SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1"
-)
+# Served by dibs_flows_over, dibs_rates_idle and dibs_timers_wake.
+LEFTOVERS = f"""
+SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
+       coalesce((SELECT 1 FROM dibs_rates WHERE idle_at <= ? ORDER BY idle_at LIMIT 1),
+                (SELECT 1 FROM {UNUSED_TIMERS} LIMIT 1))
+"""  # noqa: S608 -- of constants
 
 
 class Pruner:
@@ -44,10 +47,12 @@ class Pruner:
         self.settled = 0
         session = self._session
         with session.read():
-            flows = session.connection.execute(_FINISHED_FLOW, (self._flows_before(),))  # in the same round trip
-            has_jobs, has_flows = session.jobs.has_forgettable(session.connection), bool(flows.fetchall())
+            left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
+            has_jobs = session.jobs.has_forgettable(session.connection)  # in the same round trip
+            has_flows, has_paces = map(bool, left.fetchall()[0])
         self._is_behind = has_jobs and session.deleting(self._delete, _AT_ONCE)
         self._is_behind |= has_flows and session.deleting(self._delete_steps, _AT_ONCE)
+        self._is_behind |= has_paces and session.deleting(self._delete_paces, _AT_ONCE)
         if self._is_behind and is_idle:
             self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
 
@@ -59,6 +64,10 @@ class Pruner:
         with self._session.write(size=most * 256):
             changing = Transaction(self._session.connection, self._session.jobs)
             return changing.prune_flows(self._flows_before(), most) == most
+
+    def _delete_paces(self, most: int) -> bool:
+        with self._session.write(size=most * 256):
+            return Transaction(self._session.connection, self._session.jobs).prune_paces(most) == most
 
     def _flows_before(self) -> int:
         return self._session.jobs.now() - round(FLOW_KEEP * 1000)

@@ -11,16 +11,17 @@ this module: the insert and the claim of plain jobs, which have no consequence b
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
+from dibs.brokers import pacing
 from dibs.brokers.contract import CancelAnswer, PurgeState
 from dibs.brokers.sql import cancels, end_events, rows, runs, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate import merges, parking
+from dibs.brokers.sql.gate import merges, ordering, parking
 from dibs.brokers.sql.gate.table import unindex
 from dibs.brokers.sql.job_table import JobTable, Place, Removed
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
@@ -30,11 +31,11 @@ from dibs.brokers.tables.queries import PENDING
 from dibs.errors import DibsError, UsageError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import FLOW
-from dibs.model.keys import KEYS
-from dibs.model.merging import Merges
+from dibs.model.keys import KEYS, read_keys
+from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import visible_tags
-from dibs.outcome import DeadLetter, FannedOut
+from dibs.outcome import DeadLetter, FannedOut, Released, RetryIn
 
 if TYPE_CHECKING:
     from dibs.brokers.flows.update import Effects
@@ -195,8 +196,11 @@ class Transaction:
                 # The job starts again. If that run is lost, it must not overlap the interrupted one.
                 self._jobs.restart(self._connection, delivery.receipt, run.ended)
 
-    def settle(self, outcomes: Settled, worker: str) -> Recorded:
-        """Record outcomes. A job that would run again is cancelled instead if that was requested."""
+    def settle(self, outcomes: Settled, worker: str, ordered: Container[str] = ()) -> Recorded:
+        """Record outcomes. A job that would run again is cancelled instead if that was requested.
+
+        `ordered` has the limits that were declared as ordered when the jobs were claimed.
+        """
         connection = self._connection
         lost: list[Delivery] = []
         settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
@@ -209,11 +213,15 @@ class Transaction:
             outcomes, lost = self._split_lost(outcomes)
             settlement = Settlement(outcomes, prefix=self._prefix, worker=worker, skew=self._jobs.skew)
             self._jobs.settle(connection, settlement)
+        if gated := [each for each in outcomes if KEYS in each[0].message.headers]:
+            self._free_keys(gated, ordered)
         if settlement.retries:
             self._jobs.insert(connection, [row for _, row in settlement.retries])
             self._store_parts([message for message, _ in settlement.retries], tagged=settlement.retagged)
         if returning := settlement.returning:
-            self._line_up([self._prefix + message.queue for message in returning], parking.gated_ids(returning))
+            queues = [self._prefix + message.queue for message in returning]
+            released = {delivery.message.id for delivery, outcome in gated if isinstance(outcome, Released)}
+            self._line_up(queues, parking.gated_ids(returning), released)
         if settlement.follow_ups:
             new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
             self.add_queues({row.queue for row in new})
@@ -228,9 +236,8 @@ class Transaction:
         self._end(settlement.ended, deleted=settlement.forgotten, outcomes=outcomes)
         if settlement.may_have_cancels:
             self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
-        freed = len([each for each, _ in outcomes if KEYS in each.message.headers])
         # A job has up to two keys, and this worker may be idle too.
-        blocked = self.wake_blocked(2 * freed + 1) if freed else []
+        blocked = self.wake_blocked(2 * len(gated) + 1) if gated else []
         self.changes.has_private_end |= settlement.has_private
         return Recorded(lost, uncounted, blocked)
 
@@ -242,14 +249,14 @@ class Transaction:
         """Requeue at most `most` jobs of a worker that stops, at no cost to them. If it has fewer, remove it."""
         self._jobs.lock_flows(self._connection, None)
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker, most, has_died=False))
-        return Departure(count, count < most and workers.remove(self._connection, worker))
+        return Departure(count, count < most and self._remove_worker(worker))
 
     def recover(self, worker: workers.Worker, most: int = ALL) -> Departure:
         """Do as `leave` for a dead worker. Its runs are recorded as lost, and its jobs count the death."""
         self._jobs.lock_flows(self._connection, None)
         runs.add_lost(self._connection, worker, most, self._jobs.now())
         count = self._requeue(self._jobs.requeue_worker(self._connection, worker.id, most, has_died=True))
-        return Departure(count, count < most and workers.remove(self._connection, worker.id))
+        return Departure(count, count < most and self._remove_worker(worker.id))
 
     def requeue_strays(self, receipts: Collection[Receipt]) -> int:
         """Requeue running jobs that no worker holds, and return their number."""
@@ -309,6 +316,15 @@ class Transaction:
         self._jobs.lock_flows(self._connection, found)
         return table.forget(set(found).intersection(table.finished(before, most)), most)  # a replay revives a flow
 
+    def prune_paces(self, most: int) -> int:
+        """Delete at most `most` rows of keys that have become idle, and return their number."""
+        return self._jobs.gate.paces.prune(self._connection, self._jobs.now(), most)
+
+    def leave_orders(self, ids: Collection[str]) -> None:
+        """Take jobs that no longer wait or run out of their orders, so that the next ones can start."""
+        queues = ordering.leave(self._connection, self._jobs.gate, ids)
+        self.wake(set(queues), len(queues))
+
     def hold_for_move(self, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
         """Hide jobs from claims, purges and recovery while a mover copies them. Return them in this order."""
         held = {row.seq: row for row in self._jobs.hold_for_move(self._connection, seqs, mark)}
@@ -337,19 +353,56 @@ class Transaction:
         self.wake(queues, count)
         return queues
 
+    def apply_terms(self) -> None:
+        """Make the workers look at every waiting key again, because the terms of a limit may have changed."""
+        self._jobs.gate.paces.wake_all(self._connection)
+        self.wake_blocked()
+
     def _insert(self, messages: Sequence[Message], new: Sequence[rows.JobRow], *, may_merge: bool) -> Merges:
         """Store new jobs. With `may_merge`, a call of a unique task can join an existing job instead."""
         self._jobs.insert(self._connection, new)
         merged, unparked = Merges(), []
+        # A job takes the body and the tags of a debounced call from the tables.
+        has_debounced = may_merge and any(is_debounced(message) for message in messages if message.headers)
+        if has_debounced:
+            self._store_parts(messages, tagged=messages)
         if may_merge:
             merged = parking.admit(self._connection, self._jobs, messages)
         else:
             unparked = parking.gated_ids(messages)
         stored = [message for message in messages if message.id not in merged]
-        self._store_parts(stored, tagged=stored)
+        if not has_debounced:
+            self._store_parts(stored, tagged=stored)
+        elif merged:
+            self._jobs.forget(self._connection, merged)
         self._line_up([row.queue for row in new], unparked)  # a merged call may have made its job due
         self.changes.inserted += stored
         return merged
+
+    def _free_keys(self, outcomes: Settled, ordered: Container[str]) -> None:
+        """Apply these outcomes to the paces and orders of their keys. See `settle` for `ordered`."""
+        pauses: dict[str, int] = {}
+        leaving, dropped = list[str](), set[str]()
+        for delivery, outcome in outcomes:
+            headers = delivery.message.headers
+            if (pause := pacing.pause_of(outcome)) and (keys := read_keys(headers)) and keys.limit:
+                pauses[keys.limit_key] = max(pause, pauses.get(keys.limit_key, 0))
+            if pacing.drops_limit(delivery.message, outcome) and (keys := read_keys(headers)):
+                dropped.add(keys.limit_key)
+            if isinstance(outcome, Released) or not (key := ordering.listed_key(headers, ordered)):
+                continue
+            if not isinstance(outcome, RetryIn) or key != ordering.listed_key(outcome.message.headers, None):
+                leaving.append(delivery.message.id)
+        if dropped:
+            self._jobs.gate.paces.forget(self._connection, dropped)
+        if pauses:
+            self._jobs.gate.paces.pause(self._connection, pauses, self._jobs.now(), self._prefix)
+        self.leave_orders(leaving)
+
+    def _remove_worker(self, worker: int) -> bool:
+        """Remove a worker, whose terms then no longer count. False: another process has removed it."""
+        self._jobs.gate.paces.wake_all(self._connection)
+        return workers.remove(self._connection, worker)
 
     def _refuse_taken_ids(self, outcomes: Settled, fan_outs: Sequence[FannedOut]) -> Settled | None:
         """Return the outcomes with a failure for each fan-out that cannot be stored. None if all can."""
@@ -374,19 +427,20 @@ class Transaction:
             self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
         )
 
-    def _line_up(self, queues: Collection[str], ids: Sequence[str]) -> None:
+    def _line_up(self, queues: Collection[str], ids: Sequence[str], returning: Container[str] = ()) -> None:
         """Complete a statement that made jobs ready or delayed.
 
         Args:
             queues: the queue of each job.
             ids: of the jobs that may have keys.
+            returning: the ids of those that their holder gave back.
         """
-        parking.park(self._connection, self._jobs, ids)
+        parking.park(self._connection, self._jobs, ids, returning)
         self.wake(set(queues), len(queues))
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
         """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
-        self._line_up(list(queues.values()), list(queues))
+        self._line_up(list(queues.values()), list(queues), queues)
         if queues:
             self._apply_cancels(queues)
         self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count
@@ -439,6 +493,8 @@ class Transaction:
             outcomes: those of the jobs that are done.
         """
         self._announce(events)
+        if not outcomes:  # `settle` knows better which of its jobs are in an order
+            self.leave_orders([event.id for event in events if ordering.listed_key(event.headers, None)])
         if deleted:
             self._jobs.forget(self._connection, deleted)
         if members := [event for event in events if FLOW in event.headers]:

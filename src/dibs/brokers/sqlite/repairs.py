@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.gate import merges, parking
+from dibs.brokers.sql.gate import merges, order_table, parking
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import tags
 
@@ -65,6 +65,31 @@ class TagSweeper:
         if orphans:
             with self._session.write(size=len(orphans) * 256):
                 tags.remove_orphans(self._session.connection, orphans)
+        else:
+            self._next_sweep = time.monotonic() + _SWEEP_EVERY
+        self._swept = following
+
+
+class OrderSweeper:
+    """Takes the jobs that an older version ended out of their orders, in small steps."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._next_sweep = 0.0
+        #: The last id in `dibs_order` that was checked.
+        self._swept = ""
+
+    def sweep(self) -> None:
+        """Take a step if it is time. While steps find such jobs, each call takes one."""
+        if time.monotonic() < self._next_sweep:
+            return
+        connection = self._session.connection
+        with self._session.read():
+            ended, following = order_table.find_ended(connection, self._swept, _SWEPT_AT_ONCE)
+        if ended:
+            with transaction(self._session, size=len(ended) * 256) as changing:
+                ended, following = order_table.find_ended(connection, self._swept, _SWEPT_AT_ONCE)  # after a replay
+                changing.leave_orders(ended)
         else:
             self._next_sweep = time.monotonic() + _SWEEP_EVERY
         self._swept = following

@@ -20,7 +20,7 @@ from dibs.brokers.sqlite.errors import DiskFull
 from dibs.brokers.sqlite.job_table import CLAIM_ALONE
 from dibs.brokers.sqlite.liveness import Membership, snapshot_path
 from dibs.brokers.sqlite.notifier import IdleWorkers, queue_mask
-from dibs.brokers.sqlite.repairs import FlowSweeper, TagSweeper, repair_gate
+from dibs.brokers.sqlite.repairs import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
 from dibs.brokers.sqlite.results import Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.shortage import Shortage
@@ -49,6 +49,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self._shortage = Shortage(store, connection)
         self._sweeper = TagSweeper(self)
         self._flow_sweeper = FlowSweeper(self)
+        self._order_sweeper = OrderSweeper(self)
         self._may_have_strays = False
         self._has_private_remains = False
         self._next_erasure = 0.0
@@ -127,6 +128,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
             self._membership.requeue_strays(held)
         self._sweeper.sweep()
         self._flow_sweeper.sweep()
+        self._order_sweeper.sweep()
         if self._has_private_remains and time.monotonic() >= self._next_erasure:
             self._next_erasure = time.monotonic() + _ERASE_EVERY
             self._has_private_remains = not self._store.erase_log(self._connection)

@@ -119,6 +119,57 @@ ADDITIONS = {
     "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
     "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
     **FLOW_ADDITIONS,
+    "dibs_waiting.fair": "ALTER TABLE dibs_waiting ADD COLUMN fair TEXT",
+    "dibs_waiting.turn": "ALTER TABLE dibs_waiting ADD COLUMN turn INTEGER",
+    "dibs_waiting_turn": """
+        CREATE INDEX dibs_waiting_turn ON dibs_waiting (of_queue, line, rank DESC, turn) WHERE turn NOTNULL""",
+    "dibs_waiting_fair": """
+        CREATE INDEX dibs_waiting_fair ON dibs_waiting (of_queue, rank, fair, turn) WHERE turn NOTNULL""",
+    "dibs_turns": """
+        CREATE TABLE dibs_turns (
+            of_queue TEXT NOT NULL,
+            rank     INTEGER NOT NULL,  -- a priority
+            clock    INTEGER NOT NULL,  -- the highest turn that was started
+            shared   INTEGER NOT NULL,  -- the last turn of the gated jobs without `fair`
+            PRIMARY KEY (of_queue, rank)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_terms": """
+        CREATE TABLE dibs_terms (        -- completes dibs_limits
+            namespace TEXT NOT NULL,
+            worker    INTEGER NOT NULL,
+            name      TEXT NOT NULL,
+            terms     TEXT NOT NULL,     -- JSON: all terms that the worker declared, or the rate that was set by hand
+            PRIMARY KEY (namespace, worker, name)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_rates": """
+        CREATE TABLE dibs_rates (        -- the keys that have recently started a job or were paused
+            limit_key    TEXT PRIMARY KEY,
+            noted_at     INTEGER NOT NULL,
+            free_at_us   INTEGER NOT NULL,
+            paused_until INTEGER NOT NULL,
+            idle_at      INTEGER NOT NULL,
+            paused_in    TEXT            -- the namespace of a paused key
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_rates_idle": "CREATE INDEX dibs_rates_idle ON dibs_rates (idle_at)",
+    "dibs_rates_paused": "CREATE INDEX dibs_rates_paused ON dibs_rates (paused_until) WHERE paused_until > 0",
+    "dibs_timers": """
+        CREATE TABLE dibs_timers (       -- when to read a line that waits for a rate or a pause
+            line     TEXT NOT NULL,
+            of_queue TEXT NOT NULL,
+            wake     INTEGER NOT NULL,
+            since    INTEGER NOT NULL,   -- when it was set
+            PRIMARY KEY (line, of_queue)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_timers_wake": "CREATE INDEX dibs_timers_wake ON dibs_timers (of_queue, wake)",
+    "dibs_timers_since": "CREATE INDEX dibs_timers_since ON dibs_timers (of_queue, since)",
+    "dibs_order": """
+        CREATE TABLE dibs_order (        -- the unfinished jobs of ordered keys
+            limit_key TEXT NOT NULL,
+            position  INTEGER NOT NULL,
+            job       TEXT NOT NULL,
+            PRIMARY KEY (limit_key, position, job)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_order_of": "CREATE UNIQUE INDEX dibs_order_of ON dibs_order (job)",
 }
 
 _MISSING = """

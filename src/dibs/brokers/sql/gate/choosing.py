@@ -1,34 +1,30 @@
 """Chooses the parked jobs that start next.
 
-Due jobs begin in the line "". A job that meets a full key moves to the line of that key, and a claim skips that line
-while the key is full. The cost of a claim therefore grows with the running jobs, not with the waiting ones.
+Due jobs begin in the line "". A job that meets a closed key moves to a line of that key, and a claim skips that line
+while the key is closed. The cost of a claim therefore grows with the running jobs, not with the waiting ones.
 
 Where claims run at the same time, each chooses without a lock. It then locks the keys of its choice, reads their
-holders again, and keeps the jobs that still fit.
+holders, paces and orders again, and keeps the jobs that still fit.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
+from dibs.brokers.sql.gate import lines, turns
+from dibs.brokers.sql.gate.key_use import Candidate, KeyUse
+from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.table import GateTable, InLine, Times
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import MAX_RUNNING
+from dibs.model.message import now_ms
 
 #: The most jobs that one transaction makes due or moves to another line. That takes about 10 ms.
 _AT_ONCE = 2000
-
-
-class Candidate(NamedTuple):
-    """A due job."""
-
-    queue: str
-    seq: int
-    #: As `Keys.capacities`. Empty for an expired job, and for a stale row.
-    capacities: dict[str, int]
+#: A claim compares this many more resting lines than it wants jobs. Beyond that, the keys that opened first go first.
+_WOKEN = 32
 
 
 class Choice(NamedTuple):
@@ -36,22 +32,36 @@ class Choice(NamedTuple):
 
     #: The jobs that the caller must now hold.
     jobs: list[Candidate]
-    #: The search stopped early, so the caller must ask again at once.
+    #: The search stopped early or has lined up more jobs, so the caller must ask again at once.
     is_cut: bool
-    #: The limits that running workers declare.
-    declared: Collection[str] = ()
+    numbers: Numbers = Numbers()
     #: The keys that another claim had locked.
     busy: Collection[str] = ()
+    #: The timers may have changed.
+    has_timers: bool = False
+    #: The queues in which a job has become the first of its order.
+    released: Collection[str] = ()
+    #: If there are jobs, the caller must pass those that it holds. This stores their rates and turns.
+    confirm: Callable[[Sequence[Candidate]], None] = lambda _: None
 
 
 def next_times(connection: Connection, gate: GateTable, queue: str) -> list[int]:
-    """Return when the next parked job becomes due, and when the next one expires, if there are such jobs."""
-    return [time for time in gate.times(connection, queue) if time is not None]
+    """Return when the next parked job becomes due, when the next one expires, and when the next key opens."""
+    return list_times(connection, gate, queue, gate.times(connection, queue), now_ms())
 
 
-def has_candidates(connection: Connection, gate: GateTable, queues: Collection[str], prefix: str) -> bool:
-    """Tell without a write transaction whether any line of due jobs is open."""
-    return next(_Lines(connection, gate, queues, (), prefix, 1).walk(), None) is not None
+def list_times(connection: Connection, gate: GateTable, queue: str, times: Times, now: int) -> list[int]:
+    """Do as `next_times` with the result of `GateTable.times`."""
+    wake = gate.paces.next_wake(connection, queue, now) if times.has_timers else None
+    return [time for time in (times.due, times.expiry, wake) if time is not None]
+
+
+def has_candidates(
+    connection: Connection, gate: GateTable, queues: Mapping[str, Times], prefix: str, now: int
+) -> bool:
+    """Tell without a write transaction whether any line of due jobs is open, or has an outdated timer."""
+    found = _Lines(connection, gate, queues, prefix, wanted=1, now=now)
+    return next(found.walk(), None) is not None or bool(found.timers(()))
 
 
 def choose(
@@ -62,104 +72,169 @@ def choose(
     *,
     rivals: Collection[str] = (),
     avoided: Collection[str] = (),
+    served: Iterable[str] = (),
     limit: int,
     now: int,
+    clock: Callable[[], int] = now_ms,
 ) -> Choice:
-    """Choose up to `limit` jobs: expired ones, or else the best whose keys have room.
+    """Choose up to `limit` jobs: expired ones, or else the best whose keys are open.
 
     The jobs in the keys' lines of the queues `rivals` compete for the keys, but stay for their own workers. The keys
-    `avoided` count as full.
+    `avoided` count as full. See `Rounds` for `served`. `clock` replaces `now` once the keys are locked.
     """
-    if (expired := _advance_time(connection, gate, queues, limit, now)) is not None:
+    times = {queue: gate.times(connection, queue) for queue in queues}
+    if (expired := _advance_time(connection, gate, times, limit, now)) is not None:
         return Choice(expired, is_cut=True)
-    lines = _Lines(connection, gate, queues, rivals, prefix, limit)
-    lines.close(avoided)
-    chosen, blocked = list[Candidate](), defaultdict[str, list[int]](list)
+    found = _Lines(connection, gate, times, prefix, rivals=rivals, served=served, wanted=limit, now=now)
+    use = found.use
+    use.close(avoided)
+    chosen, blocked = list[Candidate](), defaultdict[str, list[Candidate]](list)
     stale, passed = list[int](), 0
-    for seen, job in enumerate(lines.walk(), 1):
+    for seen, job in enumerate(found.walk(), 1):
         if not job.capacities:
             stale.append(job.seq)
-        elif (full := lines.acquire(job.capacities)) is not None:
-            blocked[full].append(job.seq)
+        elif (line := use.acquire(job)) is not None:
+            blocked[line].append(job)
         elif job.queue not in rivals:
             chosen.append(job)
+            found.count_turn(job)
         if len(chosen) >= limit or (passed := seen - len(chosen)) >= _AT_ONCE:
             break
-    if blocked:
-        gate.move(connection, blocked)
+    released = _hold_back(connection, gate, blocked) if blocked else []
     if stale:
         gate.remove_stale(connection, stale)
-    choice = Choice(chosen, is_cut=passed >= _AT_ONCE, declared=lines.declared)
-    if not chosen or not (locked := gate.lock_keys(connection, {key for job in chosen for key in job.capacities})):
-        return choice
-    lines.count(locked.holders)
-    lines.close(locked.busy)
-    fitting = [job for job in chosen if lines.acquire(job.capacities) is None]
-    return Choice(fitting, choice.is_cut or len(fitting) < len(chosen), lines.declared, locked.busy)
+    found.joined = {line: jobs[0] for line, jobs in blocked.items() if line.startswith(lines.RESTING)}
+    fitting, busy = chosen, set[str]()
+    if chosen and (locked := gate.lock_keys(connection, {key for job in chosen for key in job.capacities})):
+        use.reset(locked.holders, clock())
+        use.close(busy := locked.busy)
+        use.load(chosen)
+        fitting = [job for job in chosen if use.acquire(job) is None]
+    if not fitting:
+        found.confirm(())
+    is_cut = passed >= _AT_ONCE or len(fitting) < len(chosen) or bool(released)
+    has_timers = bool(found.joined) or any(each.has_timers for each in times.values())
+    return Choice(fitting, is_cut, found.numbers, busy, has_timers, released, found.confirm)
 
 
 def _advance_time(
-    connection: Connection, gate: GateTable, queues: Collection[str], limit: int, now: int
+    connection: Connection, gate: GateTable, queues: Mapping[str, Times], limit: int, now: int
 ) -> list[Candidate] | None:
     """Put the jobs that have become due in line, or take the expired jobs of the first queue that has any."""
-    for queue, (due, expiry) in [(queue, gate.times(connection, queue)) for queue in queues]:
-        if expiry is not None and expiry <= now:
+    for queue, times in queues.items():
+        if times.expiry is not None and times.expiry <= now:
             return [Candidate(queue, seq, {}) for seq in gate.find_expired(connection, queue, now, limit)]
-        if due is not None and due <= now:
-            gate.promote(connection, queue, now, _AT_ONCE)
+        if times.due is not None and times.due <= now and (fair := gate.promote(connection, queue, now, _AT_ONCE)):
+            given = zip(turns.give(connection, gate, fair), fair, strict=True)
+            gate.turns.assign(connection, [(turn, seq, value.queue) for turn, (seq, value) in given])
     return None
 
 
+def _hold_back(connection: Connection, gate: GateTable, blocked: Mapping[str, Sequence[Candidate]]) -> list[str]:
+    """Move jobs to these lines. Return the queue of each job that turns out to be the first of its order."""
+    gate.move(connection, {line: [job.seq for job in jobs] for line, jobs in blocked.items()})
+    if not (behind := [job for line, jobs in blocked.items() if line.startswith(lines.BEHIND) for job in jobs]):
+        return []
+    gate.order.join_late(connection, [(job.key, job.seq) for job in behind])
+    return gate.order.release_firsts(connection, {job.key for job in behind})
+
+
+#: The next job of a line, the line's queue and name, and its further jobs.
+_Head = tuple[InLine, str, str, Iterator[InLine]]
+
+
 class _Lines:
-    """The lines of some queues and the keys in use. It only reads."""
+    """The lines of some queues. Only `confirm` writes."""
 
     def __init__(
         self,
         connection: Connection,
         gate: GateTable,
-        queues: Collection[str],
-        rivals: Collection[str],
+        queues: Mapping[str, Times],
         prefix: str,
+        *,
+        rivals: Collection[str] = (),
+        served: Iterable[str] = (),
         wanted: int,
+        now: int,
     ) -> None:
-        self._lines = [(queue, *line) for queue in queues for line in gate.lines(connection, queue, wanted)]
-        self._lines += [(queue, *line) for queue in rivals for line in gate.lines(connection, queue, 1) if line[0]]
-        self.declared, by_hand = gate.numbers(connection, prefix) if self._lines else ({}, {})
-        self._numbers = self.declared | by_hand
-        self.count(gate.holders(connection) if self._lines else ())
-
-    def count(self, holders: Iterable[Header]) -> None:
-        """Count the keys of these jobs as used, and no others."""
-        self._used = defaultdict[str, int](int)
-        for header in holders:
-            for key in self._capacities(header):
-                self._used[key] += 1
-
-    def close(self, keys: Iterable[str]) -> None:
-        """Count these keys as full."""
-        self._used.update(dict.fromkeys(keys, MAX_RUNNING))
+        self._connection = connection
+        self._gate = gate
+        found = [(queue, *line) for queue in queues for line in gate.lines(connection, queue, wanted)]
+        found += [
+            (queue, *line) for queue in rivals for line in gate.lines(connection, queue, 1) if lines.key_of(line[0])
+        ]
+        timed = [queue for queue, times in queues.items() if times.has_timers]
+        self.numbers = gate.numbers(connection, prefix) if found or timed else Numbers()
+        holders = gate.holders(connection) if found or timed else []
+        self.use = KeyUse(connection, gate, self.numbers, holders, now)
+        most = wanted + len(holders) + _WOKEN  # the line of a full key keeps its timer
+        found += [(queue, *line) for queue in timed for line in gate.woken_lines(connection, queue, now, most)]
+        self._heads: list[_Head] = [
+            (first, queue, line, rest) for queue, line, rest in found if (first := next(rest, None)) is not None
+        ]
+        self._woken = {head[2]: self._candidate(head) for head in self._heads if head[2].startswith(lines.RESTING)}
+        self.use.load(list(self._woken.values()))
+        self._emptied = {line for _, line, _ in found if line.startswith(lines.RESTING)} - self._woken.keys()
+        #: A job of each resting line to which this claim has moved jobs.
+        self.joined: dict[str, Candidate] = {}
+        fair = {queue for _, queue, line, _ in self._heads if lines.has_turns(line)}
+        clocks = {queue: gate.turns.clocks(connection, queue) for queue in fair if queue in queues}
+        self._rounds = turns.Rounds(clocks, served) if fair else None
 
     def walk(self) -> Iterator[Candidate]:
-        """Yield the jobs, best first, while their line has room."""
-        heap = [(*next(rest), queue, line, rest) for queue, line, rest in self._lines]
-        heapq.heapify(heap)
-        while heap:
-            _, seq, _, header, queue, line, rest = heapq.heappop(heap)
-            capacities = self._capacities(header)
-            most = capacities.get(line)
-            if most is None or self._used[line] < most:
-                yield Candidate(queue, seq, capacities)
-                if (most is None or self._used[line] < most) and (row := next(rest, None)) is not None:
-                    heapq.heappush(heap, (*row, queue, line, rest))
+        """Yield the jobs, best first, while their line is open."""
+        heaps = defaultdict[tuple[str, bool], list[_Head]](list)
+        for head in self._heads:
+            heapq.heappush(heaps[(head[1], lines.has_turns(head[2])) if self._rounds else ("", False)], head)
+        while heaps:
+            group = min(heaps, key=lambda each: self._place(heaps[each][0])) if len(heaps) > 1 else next(iter(heaps))
+            heap = heaps[group]
+            _, queue, line, rest = head = heapq.heappop(heap)
+            job = self._candidate(head)
+            if self._is_open(line, job):
+                yield job
+                if self._is_open(line, job) and (row := next(rest, None)) is not None:
+                    heapq.heappush(heap, (row, queue, line, rest))
+            if not heap:
+                del heaps[group]
 
-    def acquire(self, capacities: dict[str, int]) -> str | None:
-        """Count a job's keys as used, or return the first one that is full."""
-        for key, most in capacities.items():
-            if self._used[key] >= most:
-                return key
-        for key in capacities:
-            self._used[key] += 1
-        return None
+    def count_turn(self, job: Candidate) -> None:
+        """Take into account that this job starts."""
+        if self._rounds:
+            self._rounds.start(job)
 
-    def _capacities(self, header: Header) -> dict[str, int]:
-        return {} if (keys := decode_keys(header)) is None else keys.capacities(self._numbers)
+    def timers(self, started: Collection[str]) -> dict[str, int]:
+        """Return the resting lines that need a new timer. A key in `started` goes behind the open ones."""
+        jobs, wakes = self._woken | self.joined, dict.fromkeys(self._emptied, self.use.now)
+        self.use.load(list(jobs.values()))
+        for line, job in jobs.items():
+            if (wake := self.use.opens_at(job)) > self.use.now or job.key in started or line in self.joined:
+                wakes[line] = wake
+        return wakes
+
+    def confirm(self, started: Sequence[Candidate]) -> None:
+        """Store what the starts of these jobs change."""
+        connection, gate = self._connection, self._gate
+        if paces := self.use.confirm(started):
+            gate.paces.store(connection, paces)
+        if self._rounds and (clocks := self._rounds.confirm(started)):
+            gate.turns.advance(connection, clocks)
+        if (self._woken or self._emptied or self.joined) and (wakes := self.timers({job.key for job in started})):
+            gate.paces.set_timers(connection, wakes, self.use.now)
+
+    def _candidate(self, head: _Head) -> Candidate:
+        (rank, turn, seq, _, header), queue, line, _ = head
+        return self.use.candidate(queue, seq, header, -rank, turn if lines.has_turns(line) else None)
+
+    def _place(self, head: _Head) -> tuple[float, ...]:
+        (rank, turn, seq, is_foreign, _), queue, line, _ = head
+        place = self._rounds.place(queue, -rank, turn if lines.has_turns(line) else None) if self._rounds else ()
+        return rank, *place, seq, is_foreign
+
+    def _is_open(self, line: str, job: Candidate) -> bool:
+        if not line:
+            return True
+        if self.use.is_full(lines.key_of(line), job):
+            return False
+        return not line.startswith(lines.RESTING) or self.use.opens_at(job) <= self.use.now

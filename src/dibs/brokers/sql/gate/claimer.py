@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.gate import Turns
 from dibs.brokers.sql.gate import choosing
+from dibs.brokers.sql.gate.ordering import OrderCheck
 from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables.connection import Connection
@@ -41,6 +42,11 @@ class Claimer:
         #: Keys that the last claims could not lock. The next one avoids them, so a frozen process stops no other key.
         self._busy: set[str] = set()
         self._last_limit = 1
+        #: The queues, beginning with the one whose last start of a parked job is longest ago.
+        self._served: list[str] = []
+        self._order_check = OrderCheck(connection, jobs.gate, prefix)
+        #: The limits that were declared as ordered at any claim. Their jobs may be in an order without saying so.
+        self.ordered: set[str] = set()
 
     def yield_to(self, queues: Iterable[str]) -> None:
         """Leave keys to better jobs of these other queues for a moment. Otherwise the last holder always wins."""
@@ -54,10 +60,12 @@ class Claimer:
         connection, gate = self._connection, self._jobs.gate
         self._rivals = {queue: since for queue, since in self._rivals.items() if since <= now < since + _YIELD_MS}
         gate.look(connection, [*self.queues, *self._rivals], self._prefix, self._last_limit)
-        times = [time for queue in self.queues for time in choosing.next_times(connection, gate, queue)]
+        waits = {queue: gate.times(connection, queue) for queue in self.queues}
+        times = [time for queue in waits for time in choosing.list_times(connection, gate, queue, waits[queue], now)]
         self.has_more = any(time <= now for time in times)  # the time after that one is still unknown
+        self.has_more |= self._order_check.look([queue for queue in waits if waits[queue].has_held_back], now)
         if not (
-            self.has_more or self._is_flowing or choosing.has_candidates(connection, gate, self.queues, self._prefix)
+            self.has_more or self._is_flowing or choosing.has_candidates(connection, gate, waits, self._prefix, now)
         ):
             self.queues, self._busy = [], set()
         if self._busy:
@@ -73,6 +81,7 @@ class Claimer:
             return self._without_strays(changing, claim_plain(limit))
         self._last_limit = limit
         self._header_warnings.log(changing.admit_unmerged(self.queues).dropped)
+        changing.wake(self._order_check.release())
         if claim_plain is None:
             got = self._claim_parked(changing, limit, receipt)
         else:
@@ -98,15 +107,26 @@ class Claimer:
             self._prefix,
             rivals=self._rivals,
             avoided=self._busy,
+            served=self._served,
             limit=limit,
             now=now,
+            clock=self._jobs.now,
         )
         got = []
         for queue in dict.fromkeys(job.queue for job in choice.jobs):
             got += changing.claim_parked([job.seq for job in choice.jobs if job.queue == queue], queue, receipt, now)
         held = {each.receipt[0] for each in got}
+        if choice.jobs:
+            choice.confirm([job for job in choice.jobs if job.seq in held])
+            latest = list(dict.fromkeys(job.queue for job in reversed(choice.jobs)))
+            self._served = [queue for queue in self._served if queue not in latest] + latest[::-1]
+        changing.wake(set(choice.released), len(choice.released))
+        self.ordered |= choice.numbers.ordered()
         missed = {key for job in choice.jobs if job.seq not in held for key in job.capacities}.union(choice.busy)
         self._busy = self._busy | missed if missed else set()
-        self.has_more |= choice.is_cut or bool(missed)
+        self.has_more |= choice.is_cut or choice.has_timers or bool(missed)
         self._is_flowing = len(got) == limit
-        return [replace(each, message=mark_undeclared(each.message, choice.declared)) for each in got]
+        if any(job.turn is not None for job in choice.jobs):
+            places = {job.seq: place for place, job in enumerate(choice.jobs)}
+            got.sort(key=lambda each: places[each.receipt[0]])
+        return [replace(each, message=mark_undeclared(each.message, choice.numbers.declared)) for each in got]

@@ -1,44 +1,85 @@
-"""The numbers of the limits in `dibs_limits`: those that workers declare, and those set by hand."""
+"""The terms of the limits: those that workers declare, and those set by hand.
+
+`dibs_limits` has the numbers of running jobs, which version 0.2.0 reads too. `dibs_terms` has the rest.
+"""
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 
+import msgspec
+
 from dibs.brokers.tables.connection import Connection
+from dibs.model.keys import Declared, Keys, Terms, running_of
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow with each start.
 _BY_HAND = 2**63 - 1
 _IS_VALID = f"(worker = {_BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
 
-# Served by the primary key.
-_READ = f"SELECT worker, name, running FROM dibs_limits WHERE namespace = ? AND {_IS_VALID} ORDER BY worker"  # noqa: S608
+# Served by the primary keys and dibs_rates_paused. A worker's terms follow its number, and replace it.
+_READ = f"""
+SELECT worker, name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
+UNION ALL SELECT worker, name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID}
+UNION ALL SELECT 0, '', 0, '' WHERE (SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) > 0
+ORDER BY 1, 4
+"""  # noqa: S608
 _SET = """
 INSERT INTO dibs_limits (namespace, worker, name, running) VALUES (?, ?, ?, ?)
 ON CONFLICT (namespace, worker, name) DO UPDATE SET running = excluded.running
 """
+_SET_TERMS = """
+INSERT INTO dibs_terms (namespace, worker, name, terms) VALUES (?, ?, ?, ?)
+ON CONFLICT (namespace, worker, name) DO UPDATE SET terms = excluded.terms
+"""
 _RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND worker = ? AND name = ?"
+_RESET_TERMS = "DELETE FROM dibs_terms WHERE namespace = ? AND worker = ? AND name = ?"
 _PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID}"  # noqa: S608
+_PRUNE_TERMS = f"DELETE FROM dibs_terms WHERE NOT {_IS_VALID}"  # noqa: S608
 
 
-def read(connection: Connection, prefix: str) -> tuple[dict[str, int], dict[str, int]]:
-    """Return the declared numbers and those set by hand."""
-    declared: dict[str, int] = {}
-    by_hand: dict[str, int] = {}
-    for worker, name, running in connection.execute(_READ, (prefix,)):
-        (by_hand if worker == _BY_HAND else declared)[name] = running
-    return declared, by_hand
+class Numbers(msgspec.Struct):
+    """The limits of one namespace, by name."""
+
+    declared: dict[str, Declared] = {}
+    #: The numbers and the rates that were set by hand.
+    overrides: dict[str, int] = {}
+    rates: dict[str, float] = {}
+    #: A key of any limit may be paused. Otherwise only the keys with a rate have a pace.
+    has_pauses: bool = False
+
+    def terms(self, keys: Keys) -> Terms:
+        """Return the terms that count for a limited job."""
+        return keys.terms(self.declared, self.overrides, self.rates)
+
+    def ordered(self) -> set[str]:
+        """Return the limits that are declared as ordered."""
+        return {name for name, terms in self.declared.items() if isinstance(terms, Terms) and terms.is_ordered}
 
 
-def current(connection: Connection, prefix: str) -> dict[str, int]:
-    """Return the numbers that count."""
-    declared, by_hand = read(connection, prefix)
-    return declared | by_hand
+def read(connection: Connection, prefix: str) -> Numbers:
+    """Return what counts now."""
+    found = Numbers()
+    for worker, name, running, terms in connection.execute(_READ, (prefix,)):
+        if not name:
+            found.has_pauses = True
+        elif worker != _BY_HAND:
+            found.declared[name] = _decode(terms) if terms else running
+        elif terms:
+            found.rates[name] = float(terms)
+        else:
+            found.overrides[name] = running
+    return found
 
 
-def declare(connection: Connection, prefix: str, worker: int, limits: Mapping[str, int]) -> None:
-    """Store a worker's numbers, and delete those of workers that are gone."""
+def declare(connection: Connection, prefix: str, worker: int, limits: Mapping[str, Declared]) -> None:
+    """Store a worker's terms, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
-    connection.executemany(_SET, [(prefix, worker, *limit) for limit in limits.items()])
+    connection.execute(_PRUNE_TERMS)
+    connection.executemany(_SET, [(prefix, worker, name, running_of(terms)) for name, terms in limits.items()])
+    connection.executemany(_RESET_TERMS, [(prefix, worker, name) for name in limits])
+    if more := {name: msgspec.json.encode(terms) for name, terms in limits.items() if isinstance(terms, Terms)}:
+        connection.executemany(_SET_TERMS, [(prefix, worker, name, terms.decode()) for name, terms in more.items()])
 
 
 def override(connection: Connection, prefix: str, name: str, running: int | None) -> None:
@@ -47,3 +88,16 @@ def override(connection: Connection, prefix: str, name: str, running: int | None
         connection.execute(_RESET, (prefix, _BY_HAND, name))
     else:
         connection.execute(_SET, (prefix, _BY_HAND, name, running))
+
+
+def override_rate(connection: Connection, prefix: str, name: str, rate: float | None) -> None:
+    """Set a rate by hand; None resets it."""
+    if rate is None:
+        connection.execute(_RESET_TERMS, (prefix, _BY_HAND, name))
+    else:
+        connection.execute(_SET_TERMS, (prefix, _BY_HAND, name, repr(rate)))
+
+
+@functools.lru_cache(1024)
+def _decode(terms: str) -> Terms:
+    return msgspec.json.decode(terms, type=Terms)

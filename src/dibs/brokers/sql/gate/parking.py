@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from dibs.brokers.sql.gate import lines, turns
 from dibs.brokers.sql.gate.table import GatedJob, WaitingRow
+from dibs.brokers.sql.gate.turn_table import Value
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IS_PARKED
-from dibs.model.keys import KEYS, Keys, read_keys
-from dibs.model.merging import Merges, bring_forward
+from dibs.model.keys import KEYS, Keys, read_keys, with_keys
+from dibs.model.merging import Merges, bring_forward, is_debounced
 from dibs.model.message import Message
 
 if TYPE_CHECKING:
@@ -55,10 +57,11 @@ def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[st
     return merger.store()
 
 
-def park(connection: Connection, jobs: JobTable, ids: Sequence[str]) -> None:
-    """Park the gated jobs among these."""
+def park(connection: Connection, jobs: JobTable, ids: Sequence[str], returning: Container[str] = ()) -> None:
+    """Park the gated jobs among these. Those in `returning` were given back by their holder, and keep their turn."""
     if ids:
-        _park(connection, jobs, list(jobs.gate.find(connection, ids)), jobs.now())
+        found = list(jobs.gate.find(connection, ids))
+        _park(connection, jobs, found, jobs.now(), {}, {job.seq for job in found if job.id in returning})
 
 
 def gated_ids(messages: Iterable[Message]) -> list[str]:
@@ -89,26 +92,34 @@ class _Merger:
         self._running = {job.keys.unique: job for job in running if not job.keys.is_member}
         self._now = jobs.now()
         self._changed: dict[int, GatedJob] = {}
+        #: By `seq`, the jobs that take the content of a debounced call, with the id of the last one.
+        self._taken: dict[int, tuple[GatedJob, str]] = {}
         self._merged = Merges()
+        self._skew = jobs.skew
 
     def add(self, call: GatedJob, prefix: str) -> None:
         """Merge a call into a job of its key, or make it the waiting job."""
         key = "" if call.keys.is_member else call.keys.unique
         if key and (job := self._next_waiting(call.keys)):
-            message, waiting = _to_message(call, prefix), _to_message(job, prefix)
+            message, waiting = _to_message(call, prefix, self._skew), _to_message(job, prefix, self._skew)
             self._merged.add(message, job.id, waiting.headers)
             self._bring_forward(job, waiting, message)
         elif key and call.keys.skips and (job := self._running.get(key)):
-            self._merged.add(_to_message(call, prefix), job.id, _decode_headers(job.headers))
+            self._merged.add(_to_message(call, prefix, self._skew), job.id, _decode_headers(job.headers))
         else:
             self._changed[call.seq] = call
             self._waiting[key].append(call)
 
     def store(self) -> Merges:
         """Write the results, and return the merged calls."""
-        _park(self._connection, self._jobs, list(self._changed.values()), self._now)
+        connection, gate = self._connection, self._jobs.gate
+        if self._taken:
+            gate.take_content(connection, list(self._taken.values()))
+        fair = [seq for seq, job in self._changed.items() if job.keys.fair and job.keys.unique]
+        kept = gate.turns.of_jobs(connection, fair) if fair and self._merged else {}
+        _park(connection, self._jobs, list(self._changed.values()), self._now, kept)
         if self._merged:
-            self._jobs.gate.drop_calls(self._connection, list(self._merged))
+            gate.drop_calls(connection, list(self._merged))
         return self._merged
 
     def _next_waiting(self, keys: Keys) -> GatedJob | None:
@@ -121,13 +132,19 @@ class _Merger:
             job.keys = keys
             self._jobs.gate.set_keys(self._connection, job)
             self._changed[job.seq] = job
-        if (after := bring_forward(waiting, call)) != waiting:
-            job.due, job.priority, job.expires = after.due, after.priority, after.expires
+            waiting = with_keys(waiting, keys)
+            job.headers = msgspec.json.encode(waiting.headers)
+        after = bring_forward(waiting, call)
+        if is_debounced(call):
+            job.keys, job.headers = read_keys(after.headers) or keys, msgspec.json.encode(after.headers)
+            self._taken[job.seq] = job, call.id
+        if after != waiting:
+            job.due, job.priority, job.expires = after.due and after.due + self._skew, after.priority, after.expires
             self._changed[job.seq] = job
 
 
-def _to_message(job: GatedJob, prefix: str) -> Message:
-    """Return what `dibs.model.merging` reads of a job."""
+def _to_message(job: GatedJob, prefix: str, skew: int) -> Message:
+    """Return what `dibs.model.merging` reads of a job. Its time is on this machine's clock, as those in its keys."""
     return Message(
         body=b"",
         queue=job.queue.removeprefix(prefix),
@@ -137,7 +154,7 @@ def _to_message(job: GatedJob, prefix: str) -> Message:
         priority=job.priority,
         attempt=job.attempt,
         crashes=job.crashes,
-        due=job.due,
+        due=job.due and job.due - skew,
         expires=job.expires,
     )
 
@@ -149,7 +166,15 @@ def _decode_headers(data: bytes) -> dict[str, Any]:
         return {}
 
 
-def _park(connection: Connection, jobs: JobTable, gated: list[GatedJob], now: int) -> None:
+def _park(
+    connection: Connection,
+    jobs: JobTable,
+    gated: list[GatedJob],
+    now: int,
+    kept: Mapping[tuple[int, Value], int],
+    returning: Collection[int] = (),
+) -> None:
+    """Park jobs. `kept` has the turns that they had until now. See `turns.give` for `returning`."""
     if not gated:
         return
     gated.sort(key=lambda job: job.seq)
@@ -158,11 +183,24 @@ def _park(connection: Connection, jobs: JobTable, gated: list[GatedJob], now: in
     for job in gated:
         keys, due = job.keys, job.not_before
         line = None if due > now else keys.limit_key if counts[keys.limit_key] >= _LONG_LINE else ""
+        if keys.fair and line is not None:
+            line = lines.name(line, is_fair=True)
         waiting += [
-            WaitingRow(job.seq, queue, job.priority, keys.unique or None, due, job.expires, line)
+            WaitingRow(job.seq, queue, job.priority, keys.unique or None, due, job.expires, line, keys.fair or None)
             for queue in _stored_queues(job.queue, keys)
         ]
+    if fair := {
+        index: (row.place, Value(row.of_queue, row.rank, row.fair))
+        for index, row in enumerate(waiting)
+        if row.fair and row.line is not None
+    }:
+        new = [each for each in fair.values() if each not in kept]
+        given = {**kept, **dict(zip(new, turns.give(connection, jobs.gate, new, returning), strict=True))}
+        for index, each in fair.items():
+            waiting[index] = waiting[index]._replace(turn=given[each])
     jobs.gate.park(connection, gated, waiting)
+    if ordered := [(job.keys.limit_key, job.seq, job.id) for job in gated if job.keys.is_ordered]:
+        jobs.gate.order.join(connection, ordered)
 
 
 def _stored_queues(own: str, keys: Keys) -> Iterable[str]:

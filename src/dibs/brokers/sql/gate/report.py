@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection
+
+from msgspec.structs import replace
 
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.pacing import Pace
 from dibs.brokers.sql.engine import Engine
-from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate import numbers, order_table, pace_table
+from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.transitions import transaction
@@ -22,14 +27,23 @@ _COLUMNS = f"""
 CASE WHEN state = 2 THEN 'running' WHEN due <= {PARKED} + :now THEN 'ready' ELSE 'delayed' END
 """
 RUNNING = f"SELECT {_COLUMNS}, id FROM {HOLDERS} AND {_IS_OURS}"  # noqa: S608 -- of constants
-# Served by dibs_delayed.
+# Served by dibs_delayed. Each of the jobs `apart` is a group of its own.
 WAITING = f"""
 SELECT {_COLUMNS}, min(id), count(*),
        min(CASE WHEN enqueued > due - {PARKED} THEN enqueued ELSE due - {PARKED} END)
-FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS} GROUP BY 1, 2, 3, 4
+FROM dibs_jobs WHERE {IS_PARKED} AND {_IS_OURS}
+GROUP BY 1, 2, 3, 4, CASE WHEN id IN (SELECT value FROM json_each(:apart)) THEN id END
 """  # noqa: S608
 # Served by the index of the ids.
 ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +{IS_PARKED} AND {_IS_OURS}"  # noqa: S608
+# Served by the primary key and dibs_waiting_turn. It stops counting early.
+AHEAD = f"""
+SELECT count(*) FROM (
+    SELECT 1 FROM dibs_waiting AS own CROSS JOIN dibs_waiting AS other
+    WHERE own.place = (SELECT seq FROM dibs_jobs WHERE id = :id) AND other.of_queue = own.of_queue
+    AND other.line IN ('{FAIR}', own.line) AND other.rank = own.rank AND other.turn < own.turn LIMIT 10000
+) AS found
+"""  # noqa: S608
 
 
 class SqlGate:
@@ -43,22 +57,37 @@ class SqlGate:
     def report(self) -> GateReport:
         """Return what runs and what waits."""
         with self._engine.snapshot() as connection:
-            groups = self._groups(connection, RUNNING) + self._groups(connection, WAITING)
-            declared, by_hand = numbers.read(connection, self._prefix)
-        return make_report(groups, declared, by_hand)
+            limits, now = numbers.read(connection, self._prefix), self._engine.now()
+            waiting = self._groups(connection, WAITING, apart="[]")
+            if firsts := _find_firsts(connection, waiting, limits):
+                apart = json.dumps(list(firsts.values()))
+                waiting = [_with_first(group, firsts) for group in self._groups(connection, WAITING, apart=apart)]
+            groups = self._groups(connection, RUNNING) + waiting
+            paused = connection.execute(pace_table.PAUSED, {"now": now, "prefix": self._prefix})
+            paces = _find_paces(connection, groups, limits, [key for (key,) in paused])
+        return make_report(groups, limits.declared, limits.overrides, rates=limits.rates, paces=paces, now=now)
 
     def blockers(self, job_id: str) -> list[Blocker]:
-        """Return the full keys of a waiting job."""
+        """Return why a waiting job cannot start."""
         with self._engine.snapshot() as connection:
             if not (found := self._groups(connection, ONE, id=job_id)):
                 return []
-            running = self._groups(connection, RUNNING)
-            return find_blockers(found[0], running, numbers.current(connection, self._prefix))
+            limits, keys = numbers.read(connection, self._prefix), found[0].keys
+            return find_blockers(
+                _with_first(found[0], _find_firsts(connection, found, limits)),
+                self._groups(connection, RUNNING),
+                limits.declared,
+                limits.overrides,
+                rates=limits.rates,
+                paces=pace_table.read(connection, [keys.limit_key]),
+                now=self._engine.now(),
+                ahead=connection.execute(AHEAD, {"id": job_id}).fetchone()[0] if keys.fair else 0,
+            )
 
     def overrides(self) -> dict[str, int]:
         """Return the numbers that were set by hand."""
         with self._engine.snapshot() as connection:
-            return numbers.read(connection, self._prefix)[1]
+            return numbers.read(connection, self._prefix).overrides
 
     def override(self, name: str, running: int | None) -> None:
         """Set a limit's number for all workers; None resets it."""
@@ -66,9 +95,38 @@ class SqlGate:
             numbers.override(session.connection, self._prefix, name, running)
             changing.wake_blocked()
 
+    def rate_overrides(self) -> dict[str, float]:
+        """Return the rates that were set by hand."""
+        with self._engine.snapshot() as connection:
+            return numbers.read(connection, self._prefix).rates
+
+    def override_rate(self, name: str, rate: float | None) -> None:
+        """Set a limit's rate for all workers; None resets it."""
+        with self._engine.session() as session, transaction(session) as changing:
+            numbers.override_rate(session.connection, self._prefix, name, rate)
+            changing.apply_terms()
+
     def _groups(self, connection: Connection, query: str, **values: str) -> list[Group]:
         hidden = json.dumps(list(self._ownership.foreign_queues(connection)))
         rows = connection.execute(
             query, {"prefix": self._prefix, "hidden": hidden, "now": self._engine.now(), **values}
         )
         return [Group(keys, *fields) for header, *fields in rows if (keys := decode_keys(header))]
+
+
+def _find_firsts(connection: Connection, groups: list[Group], limits: numbers.Numbers) -> dict[str, str]:
+    """Return the id of the first job of each ordered key among these."""
+    keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).is_ordered}
+    return {key: first.id for key, first in order_table.firsts(connection, keys).items()} if keys else {}
+
+
+def _with_first(group: Group, firsts: dict[str, str]) -> Group:
+    first = firsts.get(group.keys.limit_key, group.id)
+    return group if first == group.id else replace(group, behind=first)
+
+
+def _find_paces(
+    connection: Connection, groups: list[Group], limits: numbers.Numbers, paused: Collection[str]
+) -> dict[str, Pace]:
+    keys = {group.keys.limit_key for group in groups if group.keys.limit and limits.terms(group.keys).rate}
+    return pace_table.read(connection, keys.union(paused)) if keys or paused else {}

@@ -15,6 +15,10 @@ import msgspec
 
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate import numbers
+from dibs.brokers.sql.gate.lines import BEHIND, FAIR, has_turns, key_of
+from dibs.brokers.sql.gate.order_table import OrderTable
+from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.sql.gate.turn_table import TurnTable, Value
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import DUE, IS_PARKED, PARKED, STALLED
 from dibs.model.keys import KEYS, Keys, read_keys
@@ -40,13 +44,20 @@ WHERE seq IN (SELECT place FROM dibs_waiting WHERE unique_key IN (SELECT value F
 """  # noqa: S608
 _RUNNING = f"SELECT {_JOB} FROM {HOLDERS} AND id NOT IN (SELECT job FROM dibs_cancels)"  # noqa: S608
 _DROP_CALL = "DELETE FROM dibs_jobs WHERE id = ?"
+# Served by the index of the ids, the primary key of the bodies, and dibs_tags_of.
+_CONTENT = "body, content_type, properties, private"
+_TAKE_CONTENT = f"""
+UPDATE dibs_jobs SET ({_CONTENT}) = (SELECT {_CONTENT} FROM dibs_jobs WHERE id = ?2), headers = ?3 WHERE id = ?1
+"""  # noqa: S608
+_DROP_PARTS = "DELETE FROM dibs_bodies WHERE job = ?", "DELETE FROM dibs_tags WHERE job = ?"
+_TAKE_PARTS = "UPDATE dibs_bodies SET job = ? WHERE job = ?", "UPDATE dibs_tags SET job = ? WHERE job = ?"
 # Served by the primary keys.
 _PARK = "UPDATE dibs_jobs SET state = 1, due = ?, priority = ?, expires = ? WHERE seq = ?"
 _SET_KEYS = f"""UPDATE dibs_jobs SET headers = json_set(headers, '$."{KEYS}"', json(?)) WHERE seq = ?"""  # noqa: S608
 _UNINDEX = "DELETE FROM dibs_waiting WHERE place IN (SELECT value FROM json_each(?))"
 _INDEX = """
-INSERT OR REPLACE INTO dibs_waiting (place, of_queue, rank, unique_key, not_before, deadline, line)
-VALUES (?, ?, ?, ?, ?, ?, ?)
+INSERT OR REPLACE INTO dibs_waiting (place, of_queue, rank, unique_key, not_before, deadline, line, fair, turn)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
 """
 # Served by dibs_waiting_line.
 _BLOCKED_QUEUES = """
@@ -61,28 +72,37 @@ _FIRST = "SELECT place FROM dibs_waiting WHERE of_queue = ?1 AND line {} ORDER B
 _HEADS = f"""
 WITH RECURSIVE heads AS (
     SELECT rank, place, line, of_queue, unique_key FROM dibs_waiting
-    WHERE of_queue = ?1 AND place = ({_FIRST.format(">= ''")}) AND {_IS_ACTIVE}
+    WHERE of_queue = ?1 AND place = ifnull(({_FIRST.format("= ''")}), ({_FIRST.format(f">= '{FAIR}'")}))
+    AND {_IS_ACTIVE}
     UNION ALL
     SELECT next.rank, next.place, next.line, next.of_queue, next.unique_key
     FROM heads CROSS JOIN dibs_waiting AS next
-    ON next.of_queue = ?1 AND next.place = ({_FIRST.format("> heads.line")}))
-SELECT line, -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM heads {_WITH_JOB}
+    ON next.of_queue = ?1 AND next.place = ({_FIRST.format(f"> max(heads.line, '{BEHIND}' || char(0x10ffff))")}))
+SELECT line, -rank, 0, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM heads {_WITH_JOB}
 """  # noqa: S608
 _PAGE = f"""
-SELECT -rank, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM dibs_waiting {_WITH_JOB}
+SELECT -rank, 0, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM dibs_waiting {_WITH_JOB}
 WHERE of_queue = ? AND line = ? ORDER BY rank DESC, place LIMIT ? OFFSET ?
+"""  # noqa: S608
+# Served by dibs_waiting_turn.
+_PAGE_OF_TURNS = f"""
+SELECT -rank, turn, place, queue IS NOT of_queue, ifnull({HEADER}, x'') FROM dibs_waiting {_WITH_JOB}
+WHERE of_queue = ? AND line = ? AND turn NOTNULL ORDER BY rank DESC, turn, place LIMIT ? OFFSET ?
 """  # noqa: S608
 _HELD = f"SELECT {HEADER} FROM {HOLDERS}"  # noqa: S608
 # Served by dibs_waiting_due and dibs_waiting_deadline.
 _NOT_DUE = "dibs_waiting INDEXED BY dibs_waiting_due WHERE of_queue = ?1 AND line IS NULL"
 _TIMES = f"""
 SELECT (SELECT min(not_before) FROM {_NOT_DUE}),
-       (SELECT min(deadline) + 1 FROM dibs_waiting WHERE of_queue = ?1 AND deadline NOTNULL)
+       (SELECT min(deadline) + 1 FROM dibs_waiting WHERE of_queue = ?1 AND deadline NOTNULL),
+       EXISTS (SELECT 1 FROM dibs_timers WHERE of_queue = ?1),
+       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?1 AND line > '{BEHIND}' AND line < '{FAIR}')
 WHERE {_IS_ACTIVE}
 """  # noqa: S608
 _PROMOTE = f"""
 UPDATE dibs_waiting SET line = ''
 WHERE place IN (SELECT place FROM {_NOT_DUE} AND not_before <= ?2 ORDER BY not_before LIMIT ?3)
+RETURNING not_before, place, of_queue, rank, fair
 """  # noqa: S608
 _EXPIRED = f"""
 SELECT place, expires = deadline FROM dibs_waiting {_WITH_JOB} WHERE of_queue = ? AND deadline < ?
@@ -97,8 +117,8 @@ WHERE seq IN (SELECT value FROM json_each(?)) RETURNING {rows.columns(rows.Claim
 
 #: The JSON of a job's keys. It is empty or None for a job that has none.
 Header = bytes | str | None
-#: A job in a line: its negative priority, its `seq`, whether this is not its own queue, and its header.
-InLine = tuple[int, int, int, Header]
+#: A job in a line: its negative priority, turn or 0, `seq`, whether this is not its own queue, and header.
+InLine = tuple[int, int, int, int, Header]
 
 
 class GatedJob(msgspec.Struct, gc=False):
@@ -134,6 +154,21 @@ class WaitingRow(NamedTuple):
     not_before: int
     deadline: int | None
     line: str | None
+    fair: str | None = None
+    #: A fair job gets it when it becomes due.
+    turn: int | None = None
+
+
+class Times(NamedTuple):
+    """What the parked jobs of a queue wait for."""
+
+    #: When the next one becomes due, and when the next one expires.
+    due: int | None = None
+    expiry: int | None = None
+    #: The queue has timers of resting lines.
+    has_timers: bool = False
+    #: It has lines `BEHIND`.
+    has_held_back: bool = False
 
 
 class Locked(NamedTuple):
@@ -146,6 +181,10 @@ class Locked(NamedTuple):
 
 class GateTable:
     """The caller of a method that writes holds a write transaction. Queue names include the namespace."""
+
+    paces = PaceTable()
+    order = OrderTable()
+    turns = TurnTable()
 
     def find(self, connection: Connection, ids: Sequence[str]) -> Iterable[GatedJob]:
         """Return the gated jobs among these, which the transaction has made ready or delayed."""
@@ -167,6 +206,13 @@ class GateTable:
         """Delete the rows of merged calls."""
         connection.executemany(_DROP_CALL, [(call_id,) for call_id in ids])
 
+    def take_content(self, connection: Connection, taken: Sequence[tuple[GatedJob, str]]) -> None:
+        """Store each job's `headers`, and give it the body and the tags of the call with this id."""
+        connection.executemany(_TAKE_CONTENT, [(job.id, call, job.headers.decode()) for job, call in taken])
+        for drop, take in zip(_DROP_PARTS, _TAKE_PARTS, strict=True):
+            connection.executemany(drop, [(job.id,) for job, _ in taken])
+            connection.executemany(take, [(job.id, call) for job, call in taken])
+
     def set_keys(self, connection: Connection, job: GatedJob) -> None:
         """Replace the keys in a job's headers."""
         connection.execute(_SET_KEYS, (msgspec.json.encode(job.keys).decode(), job.seq))
@@ -185,16 +231,24 @@ class GateTable:
         """Announce reads of these queues for a claim of about `wanted` jobs. An engine may answer them from now."""
         return
 
-    def times(self, connection: Connection, queue: str) -> tuple[int | None, int | None]:
-        """Return when the next parked job becomes due, and when the next one expires."""
-        return connection.execute(_TIMES, (queue,)).fetchone() or (None, None)
+    def times(self, connection: Connection, queue: str) -> Times:
+        """Return what the parked jobs wait for. In a paused queue they wait for nothing."""
+        return Times(*connection.execute(_TIMES, (queue,)).fetchone() or ())
 
     def lines(self, connection: Connection, queue: str, wanted: int) -> list[tuple[str, Iterator[InLine]]]:
-        """Return the lines of due jobs, each with its jobs, best first. A line may come in several parts."""
+        """Return the lines that each claim reads, with their jobs, best first. A line may come in several parts."""
         heads = connection.execute(_HEADS, (queue,)).fetchall()
-        return [(head[0], _follow(connection, queue, head[0], head[1:], wanted)) for head in heads]
+        return [(head[0], _follow(connection, queue, head[0], wanted, head[1:])) for head in heads]
 
-    def numbers(self, connection: Connection, prefix: str) -> tuple[dict[str, int], dict[str, int]]:
+    def woken_lines(
+        self, connection: Connection, queue: str, now: int, most: int
+    ) -> list[tuple[str, Iterator[InLine]]]:
+        """Do as `lines` for those of `PaceTable.woken`. A line without jobs is included."""
+        return [
+            (line, _follow(connection, queue, line, 1)) for line in self.paces.woken(connection, queue, now, most)
+        ]
+
+    def numbers(self, connection: Connection, prefix: str) -> numbers.Numbers:
         """See `numbers.read`."""
         return numbers.read(connection, prefix)
 
@@ -202,9 +256,10 @@ class GateTable:
         """Return the headers of the jobs that hold their keys."""
         return [header for (header,) in connection.execute(_HELD)]
 
-    def promote(self, connection: Connection, queue: str, now: int, most: int) -> None:
-        """Put at most `most` jobs that have become due in the line ""."""
-        connection.execute(_PROMOTE, (queue, now, most))
+    def promote(self, connection: Connection, queue: str, now: int, most: int) -> list[tuple[int, Value]]:
+        """Put at most `most` jobs that have become due in the line "". Return the fair ones' rows, earliest first."""
+        promoted = sorted(row for row in connection.execute(_PROMOTE, (queue, now, most)).fetchall() if row[-1])
+        return [(seq, Value(*value)) for _, seq, *value in promoted]
 
     def find_expired(self, connection: Connection, queue: str, now: int, most: int) -> list[int]:
         """Return at most `most` expired jobs, which the caller must hold."""
@@ -217,7 +272,7 @@ class GateTable:
         return None
 
     def move(self, connection: Connection, lines: Mapping[str, Sequence[int]]) -> None:
-        """Put jobs in the lines of these keys."""
+        """Put jobs in these lines."""
         connection.executemany(_MOVE, [(line, json.dumps(seqs)) for line, seqs in lines.items()])
 
     def remove_stale(self, connection: Connection, seqs: Sequence[int]) -> None:
@@ -260,10 +315,15 @@ def unindex(connection: Connection, seqs: Sequence[int]) -> None:
     connection.execute(_UNINDEX, (json.dumps(seqs),))
 
 
-def _follow(connection: Connection, queue: str, line: str, head: InLine, wanted: int) -> Iterator[InLine]:
+def _follow(
+    connection: Connection, queue: str, line: str, wanted: int, oldest: InLine | None = None
+) -> Iterator[InLine]:
     """Yield the jobs of a line, in growing pages. A key's line usually has room for few."""
-    yield head
-    offset, size = 1, 1 if line else wanted
-    while page := connection.execute(_PAGE, (queue, line, size, offset)).fetchall():
+    statement = _PAGE_OF_TURNS if has_turns(line) else _PAGE
+    offset, size = 0, 1 if key_of(line) else wanted
+    if oldest is not None and statement is _PAGE:
+        offset = 1
+        yield oldest
+    while page := connection.execute(statement, (queue, line, size, offset)).fetchall():
         yield from page
         offset = size = offset + size

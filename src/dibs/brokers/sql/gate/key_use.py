@@ -1,0 +1,132 @@
+"""Which keys are open during one claim: their running jobs, their paces, and the first job of each order."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from dibs.brokers import pacing
+from dibs.brokers.sql.gate import lines
+from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
+from dibs.brokers.tables.connection import Connection
+from dibs.model.keys import MAX_RUNNING, Keys, Terms
+
+
+class Candidate(NamedTuple):
+    """A due job."""
+
+    queue: str
+    seq: int
+    #: As `Keys.capacities`. Empty for an expired job, and for a stale row.
+    capacities: dict[str, int]
+    #: Its limit's key and terms, only if a rate, a pause or an order can hold the job back.
+    key: str = ""
+    terms: Terms = Terms()
+    #: It joined the order of its key when it was parked.
+    is_listed: bool = False
+    rank: int = 0
+    #: None if it has no `fair` value.
+    turn: int | None = None
+
+
+class KeyUse:
+    """It only reads, and it reads a pace or an order only for a job that needs it."""
+
+    def __init__(
+        self, connection: Connection, gate: GateTable, numbers: Numbers, holders: Iterable[Header], now: int
+    ) -> None:
+        self._connection = connection
+        self._gate = gate
+        self._numbers = numbers
+        self._by_header: dict[Header, tuple[dict[str, int], str, Terms, bool] | None] = {}
+        self.reset(holders, now)
+
+    def reset(self, holders: Iterable[Header], now: int) -> None:
+        """Count the keys of these jobs as used, and forget everything else."""
+        self.now = now
+        self._used = defaultdict[str, int](int)
+        for header in holders:
+            if keys := decode_keys(header):
+                self._used[keys.unique] += 1
+                self._used[keys.limit_key] += 1
+        #: The paces as they are stored, and as they are after the starts of this claim.
+        self._stored: dict[str, pacing.Pace | None] = {}
+        self._paces: dict[str, pacing.Pace | None] = {}
+        self._firsts: dict[str, int | None] = {}
+
+    def close(self, keys: Iterable[str]) -> None:
+        """Count these keys as full."""
+        self._used.update(dict.fromkeys(keys, MAX_RUNNING))
+
+    def candidate(self, queue: str, seq: int, header: Header, rank: int, turn: int | None) -> Candidate:
+        """Describe a job of a line."""
+        if header not in self._by_header:
+            keys = decode_keys(header)
+            self._by_header[header] = keys and self._describe(keys)
+        if (found := self._by_header[header]) is None:
+            return Candidate(queue, seq, {})
+        capacities, key, terms, is_listed = found
+        # A job without keys is its own key, so that concurrent claims can lock it and avoid it.
+        return Candidate(queue, seq, capacities or {f"#{seq}": 1}, key, terms, is_listed, rank, turn)
+
+    def load(self, jobs: Sequence[Candidate]) -> None:
+        """Read at once what `acquire` needs for these jobs."""
+        self._load_paces(jobs)
+        if keys := {job.key for job in jobs if job.terms.is_ordered}.difference(self._firsts):
+            found = self._gate.order.firsts(self._connection, keys)
+            self._firsts |= {key: found[key].seq if key in found else None for key in keys}
+
+    def is_full(self, key: str, job: Candidate) -> bool:
+        """Tell whether this is a key of the job, and has no room for it."""
+        most = job.capacities.get(key)
+        return most is not None and self._used[key] >= most
+
+    def opens_at(self, job: Candidate) -> int:
+        """Return when the rate and the pause of the job's key allow a start. It is `now` or later."""
+        self._load_paces([job])
+        return pacing.opens_at(self._paces.get(job.key), job.terms, self.now)
+
+    def acquire(self, job: Candidate) -> str | None:
+        """Count a start of the job, or return the line in which it must wait."""
+        for key, most in job.capacities.items():
+            if self._used[key] >= most:
+                return lines.name(key, is_fair=job.turn is not None)
+        if job.key:
+            self.load([job])
+            if job.terms.is_ordered and self._firsts[job.key] != job.seq:
+                if not job.is_listed:  # it may be older than the first of the listed jobs
+                    self._firsts[job.key] = None
+                return lines.BEHIND + job.key
+            if self.opens_at(job) > self.now:
+                return lines.RESTING + lines.name(job.key, is_fair=job.turn is not None)
+            self._start(job)
+        for key in job.capacities:
+            self._used[key] += 1
+        return None
+
+    def confirm(self, started: Iterable[Candidate]) -> dict[str, pacing.Pace]:
+        """Count only these of the acquired jobs for their rates, and return the paces that have changed."""
+        self._paces = dict(self._stored)
+        paced = [job for job in started if job.terms.rate]
+        for job in paced:
+            self._start(job)
+        return {job.key: pace for job in paced if (pace := self._paces[job.key]) is not None}
+
+    def _describe(self, keys: Keys) -> tuple[dict[str, int], str, Terms, bool]:
+        if not keys.limit:
+            return keys.capacities({}), "", Terms(), False
+        terms = self._numbers.terms(keys)
+        key = keys.limit_key if terms.rate or terms.is_ordered or self._numbers.has_pauses else ""
+        return keys.capacities({keys.limit: terms}), key, terms, keys.is_ordered
+
+    def _load_paces(self, jobs: Sequence[Candidate]) -> None:
+        paced = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}
+        if keys := paced.difference(self._stored):
+            found = dict.fromkeys(keys) | self._gate.paces.read(self._connection, keys)
+            self._stored |= found
+            self._paces |= found
+
+    def _start(self, job: Candidate) -> None:
+        self._paces[job.key] = pacing.after_start(self._paces.get(job.key), job.terms, self.now)

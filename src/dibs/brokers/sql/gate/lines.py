@@ -1,0 +1,29 @@
+"""The names of the lines in `dibs_waiting`. A name is a key, or "" for the jobs that met no closed key, after marks.
+
+A claim reads the first job of each line, except for the resting lines and those behind another job. The number of
+those has no bound. No key begins with a mark, because keys are printable. Version 0.2.0 reads all lines alike.
+"""
+
+from __future__ import annotations
+
+#: The key waits for its rate or for the end of a pause. A claim reads the line when its timer has run out.
+RESTING = "\x01"
+#: The jobs are not the first of their ordered key. Each leaves the line when it becomes the first.
+BEHIND = "\x02"
+#: The jobs have turns, and are sorted by them. It can follow `RESTING`.
+FAIR = "\x03"
+
+
+def name(key: str, *, is_fair: bool) -> str:
+    """Return the line of a key."""
+    return FAIR + key if is_fair else key
+
+
+def key_of(line: str) -> str:
+    """Return the key for which a line waits, or ""."""
+    return line.lstrip(RESTING + BEHIND + FAIR)
+
+
+def has_turns(line: str) -> bool:
+    """Tell whether a line is sorted by turns."""
+    return FAIR in line

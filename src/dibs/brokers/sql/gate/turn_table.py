@@ -1,0 +1,78 @@
+"""The statements of fair turns: the column `turn` of `dibs_waiting`, and the clocks in `dibs_turns`.
+
+A value of `fair` has no row of its own. Its turns are read from its waiting jobs, so it leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from dibs.brokers.sql.gate.lines import FAIR
+from dibs.brokers.tables.connection import Connection
+
+# Served by the primary key and dibs_waiting_fair. A plus sign hides a type from the converters of `enqueue_in`.
+_OF_VALUE = "FROM dibs_waiting WHERE of_queue = ?1 AND rank = ?2 AND fair = ?3 AND turn NOTNULL"
+_SPAN = f"""
+SELECT ifnull((SELECT clock FROM dibs_turns WHERE of_queue = ?1 AND rank = ?2), 0),
+       (SELECT min(turn) {_OF_VALUE}) + 0, (SELECT max(turn) {_OF_VALUE}) + 0
+"""  # noqa: S608 -- of constants
+# Served by the primary keys.
+_OF_JOBS = """
+SELECT +place, +of_queue, +rank, +fair, +turn FROM dibs_waiting
+WHERE place IN (SELECT value FROM json_each(?)) AND +turn NOTNULL
+"""
+_ASSIGN = f"UPDATE dibs_waiting SET turn = ?, line = '{FAIR}' WHERE place = ? AND of_queue = ?"  # noqa: S608
+_CLOCKS = "SELECT rank, clock, shared FROM dibs_turns WHERE of_queue = ?"
+_ADVANCE = "INSERT OR REPLACE INTO dibs_turns (of_queue, rank, clock, shared) VALUES (?, ?, ?, ?)"
+
+
+class Value(NamedTuple):
+    """A value of `fair` in one queue and priority."""
+
+    queue: str
+    rank: int
+    fair: str
+
+
+class Span(NamedTuple):
+    """The clock of a `Value`, and the lowest and highest turn of its waiting jobs."""
+
+    clock: int
+    first: int | None
+    last: int | None
+
+
+class Clock(NamedTuple):
+    """The progress of one queue and priority. Both numbers only grow."""
+
+    #: The highest turn that was started.
+    turn: int = 0
+    #: The last turn of the gated jobs without `fair`.
+    shared: int = 0
+
+
+class TurnTable:
+    """As `GateTable`. Concurrent writers may give one turn twice, which does no harm."""
+
+    def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
+        """Return the span of each value."""
+        return {value: Span(*connection.execute(_SPAN, value).fetchone()) for value in values}
+
+    def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
+        """Return the turns that these jobs have, by their `seq` and value."""
+        found = connection.execute(_OF_JOBS, (json.dumps(seqs),))
+        return {(seq, Value(*value)): turn for seq, *value, turn in found}
+
+    def assign(self, connection: Connection, turns: Sequence[tuple[int, int, str]]) -> None:
+        """Put rows that `GateTable.promote` returned in the line `FAIR`. Each is a turn, a `seq` and a queue."""
+        connection.executemany(_ASSIGN, turns)
+
+    def clocks(self, connection: Connection, queue: str) -> dict[int, Clock]:
+        """Return the clocks of a queue by priority."""
+        return {rank: Clock(*clock) for rank, *clock in connection.execute(_CLOCKS, (queue,))}
+
+    def advance(self, connection: Connection, clocks: Mapping[tuple[str, int], Clock]) -> None:
+        """Store clocks by queue and priority. An engine may skip one that another claim has locked."""
+        connection.executemany(_ADVANCE, [(*of, *clock) for of, clock in clocks.items()])
