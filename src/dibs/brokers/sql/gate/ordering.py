@@ -62,11 +62,13 @@ class OrderCheck:
         return bool(self._closed or self._unordered)
 
     def release(self) -> list[str]:
-        """Release what `look` found, and return the queues. The next check follows at once."""
+        """Release what `look` found, and return the queues. If there are any, the next check follows at once."""
         if not (self._closed or self._unordered):
             return []
         closed, unordered = self._closed, self._unordered
-        self._closed, self._unordered, self._checked_at = set(), {}, None
+        self._closed, self._unordered = set(), {}
         for queue, keys in unordered.items():
             self._gate.order.release_all(self._connection, queue, keys, _RELEASED_AT_ONCE)
-        return [*unordered, *(self._gate.order.release_firsts(self._connection, closed) if closed else ())]
+        if queues := [*unordered, *(self._gate.order.release_firsts(self._connection, closed) if closed else ())]:
+            self._checked_at = None
+        return queues
