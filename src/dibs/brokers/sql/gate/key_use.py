@@ -64,7 +64,7 @@ class KeyUse:
         """Describe a job of a line."""
         if header not in self._by_header:
             keys = decode_keys(header)
-            self._by_header[header] = keys and self._describe(keys)
+            self._by_header[header] = None if keys is None else self._describe(keys)
         if (found := self._by_header[header]) is None:
             return Candidate(queue, seq, {})
         capacities, key, terms, is_listed = found
