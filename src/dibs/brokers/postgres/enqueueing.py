@@ -21,6 +21,7 @@ from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
 from dibs.brokers.tables.queries import PARKED, STALLED
 from dibs.errors import MessageTooLarge, UsageError
+from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
@@ -45,6 +46,8 @@ class _Batch(msgspec.Struct, omit_defaults=True):
     reserved: list[str] = []
     #: The indexes of the jobs that a worker must still admit to the gate.
     gated: list[int] = []
+    #: Those of them that are ordered, each with its key.
+    ordered: list[tuple[int, str]] = []
     installation: str | None = None
     queues: list[str] = []
     bodies: list[tuple[str, bytes]] = []
@@ -91,6 +94,11 @@ def encode(
         new = [shift(row, skew) for row in jobs.rows]
         batch = _to_batch([_values(_parked(row) if row.id in gated else row) for row in new])
         batch.gated = [index for index, row in enumerate(new) if row.id in gated]
+        batch.ordered = [
+            (index, keys.limit_key)
+            for index in batch.gated
+            if (keys := read_keys(jobs.messages[index].headers)) and keys.is_ordered
+        ]
         batch.bodies = [(each.id, each.body) for each in jobs.messages if rows.is_apart(each)]
         batch.tags = _tag_values(jobs.messages)
         if jobs.members:

@@ -22,7 +22,10 @@ from dibs.version import VERSION
 #: See `dibs_meta`.
 SCHEMA_VERSION = 1
 
-_FILES = ("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "flows.sql", "transitions.sql")
+_FILES = (
+    *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
+    *("flows.sql", "transitions.sql"),
+)
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")
 

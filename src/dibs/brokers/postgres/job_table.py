@@ -146,7 +146,8 @@ WITH call AS (
         error = NULL
     WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = 3 FOR UPDATE) RETURNING seq, id)
 UPDATE dibs_states AS job SET seq = call.seq, state = 0, lane = dibs_lane_1(priority), xid = pg_current_xact_id(),
-    returns = 0, due = ?1, started = NULL, ended = NULL, worker = NULL, reason = NULL, death_error = NULL
+    returns = 0, last_call = 0, due = ?1, started = NULL, ended = NULL, worker = NULL, reason = NULL,
+    death_error = NULL
 FROM call WHERE job.seq = ?2 RETURNING id
 """
 _DROP = _DELETE.format("seq = ANY(?) AND +state = 3")
@@ -262,10 +263,10 @@ class PostgresJobTable(JobTable):
         self._expire_bookmarks()
         queues = json.loads(queues_json)
         heads = []
-        values = queues, [*map(self._bookmarks.get, queues)], [*map(self.gate.seen, queues)]
+        values = queues, [*map(self._bookmarks.get, queues)], [*map(self.gate.looks.seen, queues)]
         for queue, has_ready, due, bookmark, has_news in connection.execute(_PEEK, values):
             self._bookmarks[queue] = bookmark
-            heads.append(QueueHead(queue, has_ready, due, self.gate.has_parked(queue, has_news)))
+            heads.append(QueueHead(queue, has_ready, due, self.gate.looks.has_parked(queue, has_news)))
         return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:

@@ -1,4 +1,4 @@
--- Unique and limited jobs, and schedules. The rules are in sql/gate/, and gate_table.py calls these functions.
+-- Gated jobs, and schedules. The rules are in sql/gate/, and gate_table.py calls these functions.
 --
 -- A job's row in dibs_states decides between a claim, a merge and a cancel, so it is locked before the job's rows in
 -- dibs_waiting. The gate sets its columns `keys` and `unique_key`. The number 32503680000000 is the year 3000, which is
@@ -10,15 +10,19 @@ CREATE TABLE dibs_waiting (
     xid        xid8 NOT NULL DEFAULT pg_current_xact_id(),  -- the transaction that wrote this row last
     not_before bigint NOT NULL,
     deadline   bigint,                                      -- when it expires
+    turn       bigint,                                      -- of a fair job that is due
     rank       integer NOT NULL,                            -- its priority
     of_queue   text COLLATE "C" NOT NULL,                   -- its queue, or that of a call that was merged into it
-    line       text COLLATE "C",  -- NULL: not due; '': due; '!': not merged yet; else the key that was full
+    line       text COLLATE "C",  -- NULL: not due; '': due; '!': not merged yet; else see sql/gate/lines.py
+    fair       text COLLATE "C",
     PRIMARY KEY (place, of_queue)
 ) WITH (
     vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
     autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
 );
-CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank, (place + 0)) WHERE line IS NOT NULL;
+CREATE INDEX dibs_waiting_line ON dibs_waiting (of_queue, line, rank, coalesce(turn, 0), (place + 0))
+WHERE line IS NOT NULL;
+CREATE INDEX dibs_waiting_fair ON dibs_waiting (of_queue, rank, fair, turn) WHERE turn IS NOT NULL;
 CREATE INDEX dibs_waiting_due ON dibs_waiting (of_queue, not_before) WHERE line IS NULL;
 CREATE INDEX dibs_waiting_deadline ON dibs_waiting (of_queue, deadline) WHERE deadline IS NOT NULL;
 CREATE INDEX dibs_waiting_news ON dibs_waiting (of_queue, xid);
@@ -39,6 +43,15 @@ CREATE TABLE dibs_limits (
     worker    bigint NOT NULL,  -- that declared it; the largest bigint if it was set by hand
     name      text COLLATE "C" NOT NULL,
     running   bigint NOT NULL,
+    PRIMARY KEY (namespace, worker, name)
+);
+
+-- Completes dibs_limits.
+CREATE TABLE dibs_terms (
+    namespace text COLLATE "C" NOT NULL,
+    worker    bigint NOT NULL,
+    name      text COLLATE "C" NOT NULL,
+    terms     text COLLATE "C" NOT NULL,  -- JSON: all terms that the worker declared, or the rate that was set by hand
     PRIMARY KEY (namespace, worker, name)
 );
 
@@ -73,7 +86,7 @@ END $$;
 -- The fields of `GatedJob`.
 CREATE TYPE dibs_gated_job_1 AS (
     seq bigint, id text, queue text, due bigint, priority integer, expires bigint, attempt bigint, crashes bigint,
-    task text, keys text, headers bytea
+    task text, keys text, headers bytea, last_call bigint
 );
 
 CREATE FUNCTION dibs_gated_jobs_1(seqs bigint[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql STABLE
@@ -83,7 +96,9 @@ BEGIN
     RETURN QUERY
     SELECT wanted, c.id, s.queue,
            CASE WHEN s.due BETWEEN 32503680000000 AND 65007359999999 THEN nullif(s.due - 32503680000000, 0) ELSE s.due END,
-           s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys_1(c.headers), convert_to(c.headers, 'UTF8')
+           s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys_1(c.headers), convert_to(c.headers, 'UTF8'),
+           -- The seq of a retry says nothing about the age of its arguments.
+           coalesce(s.last_call, CASE WHEN c.attempt = 1 AND c.crashes = 0 AND c.unknown_since IS NULL THEN wanted END, 0)
     FROM unnest(seqs) AS wanted,
          LATERAL (SELECT * FROM dibs_states WHERE seq = wanted LIMIT 1) AS s,
          LATERAL (SELECT * FROM dibs_calls WHERE seq = wanted LIMIT 1) AS c;
@@ -105,8 +120,8 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 SET jit = off AS $$
 DECLARE
     listed bigint[] := ARRAY(
-        SELECT place FROM dibs_waiting WHERE of_queue = q AND line = '!' AND rank = 0 AND place + 0 >= start
-        ORDER BY place + 0 LIMIT most);
+        SELECT place FROM dibs_waiting WHERE of_queue = q AND line = '!' AND rank = 0 AND coalesce(turn, 0) = 0
+        AND place + 0 >= start ORDER BY place + 0 LIMIT most);
     locked bigint[] := ARRAY(
         SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 AND keys IS NULL
         ORDER BY seq FOR UPDATE SKIP LOCKED);
@@ -155,6 +170,26 @@ BEGIN
     DELETE FROM dibs_waiting WHERE place = ANY (seqs);
 END $$;
 
+-- Gives a job these headers, and the body and the tags of a call that is merged into it.
+CREATE FUNCTION dibs_take_content_1(job_id text, call_id text, new_headers text) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+DECLARE
+    call dibs_calls;
+    job_seq bigint;
+BEGIN
+    SELECT * INTO call FROM dibs_calls WHERE id = call_id;
+    UPDATE dibs_calls
+    SET body = call.body, content_type = call.content_type, properties = call.properties, private = call.private,
+        headers = new_headers
+    WHERE id = job_id RETURNING seq INTO job_seq;
+    UPDATE dibs_states SET last_call = call.seq WHERE seq = job_seq;
+    DELETE FROM dibs_bodies WHERE job = job_id;
+    UPDATE dibs_bodies SET job = job_id WHERE job = call_id;
+    DELETE FROM dibs_tags WHERE job = job_id;
+    UPDATE dibs_tags SET job = job_id WHERE job = call_id;
+END $$;
+
 CREATE FUNCTION dibs_note_blocked_1(queues text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO dibs_blocked_queues
@@ -180,10 +215,11 @@ BEGIN
         DELETE FROM dibs_waiting WHERE place = (job ->> 0)::bigint;
     END LOOP;
     WITH added AS (
-        INSERT INTO dibs_waiting (place, of_queue, rank, not_before, deadline, line)
-        SELECT (w ->> 0)::bigint, w ->> 1, (w ->> 2)::integer, (w ->> 4)::bigint, (w ->> 5)::bigint, w ->> 6
+        INSERT INTO dibs_waiting (place, of_queue, rank, not_before, deadline, line, fair, turn)
+        SELECT (w ->> 0)::bigint, w ->> 1, (w ->> 2)::integer, (w ->> 4)::bigint, (w ->> 5)::bigint, w ->> 6,
+               w ->> 7, (w ->> 8)::bigint
         FROM jsonb_array_elements(waiting) AS w RETURNING of_queue, line)
-    SELECT array_agg(of_queue) INTO blocked FROM added WHERE line <> '';
+    SELECT array_agg(of_queue) INTO blocked FROM added WHERE line NOT IN ('', chr(3));
     PERFORM dibs_note_blocked_1(blocked) WHERE blocked IS NOT NULL;
 END $$;
 
@@ -210,18 +246,20 @@ BEGIN
     RETURN (SELECT true FROM dibs_waiting WHERE of_queue = q AND xid >= since ORDER BY xid LIMIT 1) IS NOT NULL;
 END $$;
 
--- The jobs of one priority in a line, from the place `start` on, as [seq, it is not its own queue, keys].
-CREATE FUNCTION dibs_line_1(q text, of_line text, of_rank integer, start bigint, most integer) RETURNS json
-LANGUAGE plpgsql STABLE
+-- The jobs of one priority in a line, from a turn and a place on, as [turn, seq, it is not its own queue, keys].
+CREATE FUNCTION dibs_line_1(q text, of_line text, of_rank integer, first_turn bigint, start bigint, most integer)
+RETURNS json LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
     RETURN to_json(ARRAY(
         SELECT coalesce(
-            (SELECT json_build_array(place, queue <> q, keys) FROM dibs_states WHERE seq = place AND state + 0 = 1),
-            json_build_array(place, false, NULL))
-        FROM dibs_waiting WHERE of_queue = q AND line = of_line AND rank = of_rank AND place + 0 >= start
-        ORDER BY place + 0 LIMIT most));
+            (SELECT json_build_array(coalesce(turn, 0), place, queue <> q, keys) FROM dibs_states
+             WHERE seq = place AND state + 0 = 1),
+            json_build_array(coalesce(turn, 0), place, false, NULL))
+        FROM dibs_waiting
+        WHERE of_queue = q AND line = of_line AND rank = of_rank AND (coalesce(turn, 0), place + 0) >= (first_turn, start)
+        ORDER BY coalesce(turn, 0), place + 0 LIMIT most));
 END $$;
 
 -- The jobs that hold keys, as [seq, keys]. `known` has those that did in the snapshot `seen`.
@@ -237,7 +275,7 @@ BEGIN
         WHERE seq = ANY (known || newer) AND state + 0 = 2 AND receipt + 0 >= 1::bigint << 40 AND keys IS NOT NULL));
 END $$;
 
--- The fields of `_Queue`. `mark` has [snapshot, due, deadline, [[line, rank, place], …]] of the last look.
+-- The fields of `_Queue`. `mark` has those of `_Bookmark`. Lines that begin with the character 1 or 2 are left out.
 CREATE FUNCTION dibs_look_at_queue_1(q text, mark jsonb, of_due integer, of_key integer) RETURNS json
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -247,25 +285,41 @@ DECLARE
     first_due bigint;
     first_deadline bigint;
     parts json;
+    has_resting boolean;
+    has_behind boolean;
+    has_turns boolean;
+    timers json;
+    clocks json;
 BEGIN
     WITH starts AS (
-        SELECT line, rank, min(place) AS place, min(not_before) AS due, min(deadline) AS deadline
-        FROM ((SELECT line, rank, place, not_before, deadline FROM dibs_waiting
+        SELECT line, rank, min(turn) AS turn, min(place) AS place, min(not_before) AS due, min(deadline) AS deadline
+        FROM ((SELECT line, rank, coalesce(turn, 0) AS turn, place, not_before, deadline FROM dibs_waiting
                WHERE of_queue = q AND xid >= since ORDER BY xid)
               UNION ALL
-              SELECT part ->> 0, (part ->> 1)::integer, (part ->> 2)::bigint, NULL, NULL
+              SELECT part ->> 0, (part ->> 1)::integer, (part ->> 2)::bigint, (part ->> 3)::bigint, NULL, NULL
               FROM jsonb_array_elements(mark -> 3) AS part) AS known
         GROUP BY line, rank)
     SELECT least(min(due) FILTER (WHERE line IS NULL), (mark ->> 1)::bigint), least(min(deadline), (mark ->> 2)::bigint),
            json_agg(json_build_array(
-               line, rank, dibs_line_1(q, line, rank, place, CASE line WHEN '' THEN of_due ELSE of_key END)
-           )) FILTER (WHERE line IS NOT NULL)
-    INTO first_due, first_deadline, parts FROM starts;
+               line, rank, dibs_line_1(q, line, rank, turn, place, CASE WHEN line IN ('', chr(3)) THEN of_due ELSE of_key END)
+           )) FILTER (WHERE ascii(line) NOT IN (1, 2)),
+           bool_or(ascii(line) = 1), bool_or(ascii(line) = 2), bool_or(turn > 0)
+    INTO first_due, first_deadline, parts, has_resting, has_behind, has_turns FROM starts;
+    IF has_resting OR mark ->> 4 IS NOT NULL OR mark ->> 0 IS NULL THEN
+        timers := dibs_timers_1(q, (mark ->> 4)::bigint, since);
+    END IF;
+    IF has_behind OR (mark -> 5)::boolean THEN
+        has_behind := EXISTS (SELECT FROM dibs_held_back_1(q, '', 1));
+    END IF;
+    IF has_turns THEN
+        clocks := to_json(ARRAY(SELECT json_build_array(rank, clock, shared) FROM dibs_turns WHERE of_queue = q));
+    END IF;
     RETURN json_build_array(
         (SELECT not_before FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before >= first_due
          ORDER BY not_before LIMIT 1),
         (SELECT deadline FROM dibs_waiting WHERE of_queue = q AND deadline >= first_deadline ORDER BY deadline LIMIT 1),
-        coalesce(parts, '[]'), coalesce((SELECT paused = 1 FROM dibs_queues WHERE name = q), false));
+        coalesce(parts, '[]'), coalesce((SELECT paused = 1 FROM dibs_queues WHERE name = q), false),
+        timers, coalesce(has_behind, false), clocks);
 END $$;
 
 -- The fields of `_Look`, all from one snapshot. `marks` has the bookmark of each queue.
@@ -280,13 +334,16 @@ END $$;
 
 -- Claiming. These functions skip the rows that another transaction has locked.
 
-CREATE FUNCTION dibs_promote_parked_1(q text, start bigint, moment bigint, most integer) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_promote_parked_1(q text, start bigint, moment bigint, most integer) RETURNS SETOF dibs_waiting
+LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
+    RETURN QUERY
     UPDATE dibs_waiting SET line = '', xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before BETWEEN start AND moment
-        ORDER BY not_before LIMIT most FOR UPDATE SKIP LOCKED));
+        ORDER BY not_before LIMIT most FOR UPDATE SKIP LOCKED))
+    RETURNING *;
 END $$;
 
 CREATE FUNCTION dibs_move_parked_1(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql

@@ -29,6 +29,7 @@ CREATE TABLE dibs_states (
     receipt     bigint,                         -- worker << 40 | number of its claim; below 1 << 40: it is being moved
     started     bigint,                         -- of the present or the last run
     ended       bigint,                         -- when it died
+    last_call   bigint,                         -- debounced: the seq of the merged call whose arguments it has
     priority    integer NOT NULL,
     returns     integer NOT NULL DEFAULT 0,
     state       smallint NOT NULL CHECK (state < 4),  -- 0 ready, 1 delayed or parked, 2 running, 3 dead

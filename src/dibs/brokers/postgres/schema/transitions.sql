@@ -44,6 +44,9 @@ BEGIN
     IF batch->'gated' IS NOT NULL THEN
         PERFORM dibs_arrive_1(array_agg(seqs[place::integer + 1]), array_agg(jobs->place::integer->>3))
         FROM jsonb_array_elements(batch->'gated') AS place;
+        PERFORM dibs_arrive_in_order_1(
+            array_agg(one->>1), array_agg(seqs[(one->0)::integer + 1]), array_agg(ids[(one->0)::integer + 1]))
+        FROM jsonb_array_elements(batch->'ordered') AS one HAVING count(*) > 0;
     END IF;
     RETURN NULL;
 END $$;

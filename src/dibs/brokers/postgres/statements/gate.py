@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dibs.brokers.sql import scheduler
-from dibs.brokers.sql.gate import merges, report
+from dibs.brokers.sql import pruner, scheduler
+from dibs.brokers.sql.gate import merges, order_table, pace_table, report
+from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER
 
 _JOIN = """
@@ -31,6 +32,22 @@ _RESOLVE = """
 SELECT call, job FROM dibs_merges
 WHERE call IN (SELECT value FROM json_each(?)) AND (SELECT seq FROM dibs_calls WHERE id = call) IS NULL
 """
+# Served by the primary key and dibs_waiting_line.
+_AHEAD = f"""
+SELECT count(*) FROM (
+    SELECT FROM dibs_waiting AS own, LATERAL (
+        SELECT FROM dibs_waiting
+        WHERE of_queue = own.of_queue AND line IN ('{FAIR}', own.line) AND rank = own.rank
+        AND coalesce(turn, 0) < own.turn LIMIT 10000) AS other
+    WHERE own.place = (SELECT seq FROM dibs_calls WHERE id = :id) LIMIT 10000
+) AS found
+"""  # noqa: S608 -- of constants
+# Served by dibs_flows_over.
+_LEFTOVERS = """
+SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
+       dibs_has_idle_paces_1(?)
+"""
+_LISTED = "ARRAY(SELECT json_array_elements_text(CAST(? AS json)))"
 
 
 def _reading(statement: str, jobs: str) -> dict[str, str]:
@@ -43,6 +60,10 @@ REPLACED = {
     **_reading(report.WAITING, _UNFINISHED),
     **_reading(report.ONE, _BY_ID.format(":id")),
     **_reading(scheduler.QUEUE_OF, _BY_ID.format("?1")),
+    report.AHEAD: _AHEAD,
+    order_table.FIRSTS: f"SELECT * FROM dibs_firsts_1({_LISTED})",  # noqa: S608
+    pace_table.READ: f"SELECT limit_key, noted_at, free_at_us, paused_until FROM dibs_paces_1({_LISTED})",  # noqa: S608
+    pruner.LEFTOVERS: _LEFTOVERS,
     merges.RESOLVE: _RESOLVE,
     scheduler.JOIN: _JOIN,
     scheduler.PEEK: _PEEK,

@@ -1,0 +1,164 @@
+"""Reads in one round trip what a claim needs to choose parked jobs, and keeps it until the lines change.
+
+Each scan starts at a bookmark from the previous look, so an old snapshot does not slow it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+import msgspec
+
+from dibs.brokers.sql.gate import lines, numbers
+from dibs.brokers.sql.gate.table import InLine
+from dibs.brokers.tables.connection import Connection
+
+#: The most jobs of a key's line that a look reads. Such a line usually has room for few.
+_OF_KEY = 4
+#: The same for the lines of the due jobs.
+_MOST = 1000
+#: A queue without parked jobs gets a look after this many checks for news. That moves its bookmark past the jobs that
+#: other workers took.
+_CHECKS_PER_LOOK = 256
+
+_LOOK = "SELECT dibs_look_at_gate_1(?, ?, ?, ?, ?)"
+_PAGE = "SELECT CAST(dibs_line_1(?, ?, ?, ?, ?, ?) AS text)"
+_WOKEN = "SELECT CAST(dibs_woken_lines_1(?, ?, ?, ?, ?, ?) AS text)"
+_HOLDERS = "SELECT CAST(dibs_holders_1(?, ?) AS text)"
+
+#: Each job's turn or 0, its `seq`, whether this is not its own queue, and its keys.
+_Page = list[tuple[int, int, bool, str | None]]
+#: Each job's `seq` and keys.
+_Holders = list[tuple[int, str]]
+#: Each line with the first jobs of each priority, the best first.
+_Woken = list[tuple[str, list[tuple[int, _Page]]]]
+
+
+class Timers(msgspec.Struct, array_like=True):
+    """The timers of one queue."""
+
+    first_wake: int
+    last_set: int
+
+
+class QueueLook(msgspec.Struct, array_like=True):
+    """The parked jobs of one queue at a look."""
+
+    due: int | None
+    deadline: int | None
+    #: The first jobs of each line and priority, except for the lines `RESTING` and `BEHIND`.
+    parts: list[tuple[str, int, _Page]]
+    is_paused: bool
+    timers: Timers | None
+    has_held_back: bool
+    #: Each priority with the fields of `Clock`. None if the look met no turn.
+    clocks: list[tuple[int, int, int]] | None
+
+
+class Look(msgspec.Struct, array_like=True):
+    """The result of `dibs_look_at_gate_1`."""
+
+    #: None if the transaction has written. It may write more under the same xid or roll back, so it sets no bookmark.
+    snapshot: str | None
+    queues: dict[str, QueueLook]
+    holders: _Holders
+
+
+class _Bookmark(msgspec.Struct, array_like=True):
+    """Where the scans of one queue start, apart from the rows that are newer than the snapshot."""
+
+    snapshot: str | None = None
+    due: int | None = None
+    deadline: int | None = None
+    #: The first turn and place of each line and priority.
+    starts: list[tuple[str, int, int, int]] = []
+    wake: int | None = None
+    has_held_back: bool = False
+
+
+class Looks:
+    """The looks of one connection."""
+
+    def __init__(self) -> None:
+        self._bookmarks: dict[str, _Bookmark] = {}
+        self._checks: dict[str, int] = {}
+        #: A snapshot, and the jobs that held keys in it.
+        self._known_holders: tuple[str | None, list[int]] = None, []
+        #: The arguments of the last `take`.
+        self._queues: Collection[str] = ()
+        self._prefix = ""
+        self._wanted = 1
+        self._look: Look | None = None
+        #: As they were at the last look.
+        self.numbers = numbers.Numbers()
+
+    def seen(self, queue: str) -> str | None:
+        """Return the snapshot for `dibs_gate_news_1`."""
+        return mark.snapshot if (mark := self._bookmarks.get(queue)) else None
+
+    def has_parked(self, queue: str, has_news: bool) -> bool:
+        """Tell whether a queue needs a look, given the result of `dibs_gate_news_1`."""
+        mark = self._bookmarks.get(queue) or _Bookmark()
+        self._checks[queue] = checks = self._checks.get(queue, 0) + 1
+        return has_news or mark != _Bookmark(mark.snapshot) or checks >= _CHECKS_PER_LOOK
+
+    def take(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
+        """Take a new look. See `GateTable.look`."""
+        self._queues, self._prefix, self._wanted, self._look = list(queues), prefix, min(wanted, _MOST), None
+        self.read(connection)
+
+    def discard(self) -> None:
+        """Forget the last look, because a write has changed the lines."""
+        self._look = None
+
+    def read(self, connection: Connection) -> Look:
+        """Return the last look, or take it again if it was discarded."""
+        if self._look is None:
+            marks = msgspec.json.encode({queue: self._bookmarks.get(queue) or _Bookmark() for queue in self._queues})
+            found = connection.execute(
+                _LOOK, (marks.decode(), *self._known_holders, self._size(""), self._size("key"))
+            )
+            self.numbers = numbers.read(connection, self._prefix)
+            self._look = look = msgspec.json.decode(found.fetchone()[0], type=Look)
+            if look.snapshot is not None:
+                self._known_holders = look.snapshot, [seq for seq, _ in look.holders]
+                for name, queue in look.queues.items():
+                    self._bookmarks[name], self._checks[name] = _to_bookmark(look.snapshot, queue), 0
+        return self._look
+
+    def read_holders(self, connection: Connection) -> list[str]:
+        """Return the keys of the jobs that hold theirs now."""
+        (text,) = connection.execute(_HOLDERS, self._known_holders).fetchone()
+        return [keys for _, keys in msgspec.json.decode(text, type=_Holders)]
+
+    def read_woken(self, connection: Connection, queue: str, now: int, future: int, most: int) -> _Woken:
+        """Return the lines whose timers have run out at `now`, or were set after `future`."""
+        timers = self.read(connection).queues[queue].timers
+        if timers is None or (timers.first_wake > now and timers.last_set <= future):
+            return []
+        values = queue, timers.first_wake, now, future, most, self._size("key")
+        return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
+
+    def follow(
+        self, connection: Connection, part: tuple[str, str, int], page: _Page, wanted: int
+    ) -> Iterator[InLine]:
+        """Yield the jobs of a queue, line and priority: those of the first page, and then growing pages."""
+        _, line, rank = part
+        size = self._size(line)
+        while True:
+            yield from ((-rank, *job) for job in page)
+            if len(page) < size:
+                return
+            size, (turn, seq, _, _) = max(8 * size, wanted), page[-1]
+            (text,) = connection.execute(_PAGE, (*part, turn, seq + 1, size)).fetchone()
+            page = msgspec.json.decode(text, type=_Page)
+
+    def _size(self, line: str) -> int:
+        """Return how many jobs of a line a look reads. One more than a claim takes shows whether the line ends."""
+        return min(self._wanted, _OF_KEY) + 1 if lines.key_of(line) else self._wanted + _OF_KEY
+
+
+def _to_bookmark(snapshot: str, queue: QueueLook) -> _Bookmark:
+    starts = [(line, rank, page[0][0], page[0][1]) for line, rank, page in queue.parts if page]
+    wake = queue.timers.first_wake if queue.timers else None
+    return _Bookmark(snapshot, queue.due, queue.deadline, starts, wake, queue.has_held_back)

@@ -1,0 +1,89 @@
+"""The statements of rates and pauses for PostgreSQL. See `schema/rates.sql`.
+
+Only the holder of a key's lock changes its pace. A statement on timers skips those that are being replaced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from dibs.brokers.pacing import Pace
+from dibs.brokers.postgres.gate_look import Looks
+from dibs.brokers.sql.gate import lines
+from dibs.brokers.sql.gate.numbers import Numbers
+from dibs.brokers.sql.gate.pace_table import PaceTable
+from dibs.brokers.tables.connection import Connection
+
+_AWAIT_KEYS = "SELECT dibs_await_keys_1(?)"
+# Served by the primary key.
+_STORE = """
+INSERT INTO dibs_rates (limit_key, noted_at, free_at_us, paused_until, idle_at)
+SELECT * FROM unnest(
+    CAST(? AS text[]), CAST(? AS bigint[]), CAST(? AS bigint[]), CAST(? AS bigint[]), CAST(? AS bigint[]))
+ON CONFLICT (limit_key) DO UPDATE SET noted_at = excluded.noted_at, free_at_us = excluded.free_at_us,
+    paused_until = excluded.paused_until, idle_at = excluded.idle_at
+"""
+_FORGET = "SELECT dibs_forget_paces_1(?, ?)"
+_PRUNE = "SELECT dibs_prune_paces_1(?, ?)"
+_NEXT_WAKE = "SELECT dibs_next_wake_1(?, ?)"
+_SET_TIMERS = "SELECT dibs_set_timers_1(?, ?, ?)"
+# Served by dibs_timers_wake.
+_WAKE_ALL = """
+UPDATE dibs_timers SET wake = 0, xid = pg_current_xact_id()
+WHERE ctid = ANY(ARRAY(SELECT ctid FROM dibs_timers WHERE wake > 0 FOR UPDATE SKIP LOCKED))
+"""
+
+
+class PostgresPaceTable(PaceTable):
+    """See `PaceTable`."""
+
+    def __init__(self, looks: Looks) -> None:
+        self._looks = looks
+        #: The terms under which this connection has set timers.
+        self._timed_under: Numbers | None = None
+
+    def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
+        """See `PaceTable.store`."""
+        rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
+        connection.execute(_STORE, list(zip(*sorted(rows), strict=True)))
+
+    def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
+        """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
+        connection.execute(_AWAIT_KEYS, (list(durations),))
+        super().pause(connection, durations, now, prefix)
+
+    def forget(self, connection: Connection, keys: Collection[str]) -> None:
+        """See `PaceTable.forget`."""
+        resting = [lines.RESTING + lines.name(key, is_fair=is_fair) for key in keys for is_fair in (False, True)]
+        connection.execute(_FORGET, (list(keys), resting))
+
+    def prune(self, connection: Connection, now: int, most: int) -> int:
+        """See `PaceTable.prune`."""
+        return int(connection.execute(_PRUNE, (now, most)).fetchone()[0])
+
+    def next_wake(self, connection: Connection, queue: str, now: int) -> int | None:
+        """See `PaceTable.next_wake`."""
+        timers = self._looks.read(connection).queues[queue].timers
+        if timers is not None and timers.first_wake > now:
+            return timers.first_wake
+        wake: int | None = connection.execute(_NEXT_WAKE, (queue, now)).fetchone()[0]
+        return wake
+
+    def set_timers(self, connection: Connection, wakes: Mapping[str, int], now: int) -> None:
+        """See `PaceTable.set_timers`."""
+        connection.execute(_SET_TIMERS, (list(wakes), list(wakes.values()), now))
+        self._timed_under = self._timed_under or self._looks.numbers
+        self._looks.discard()
+
+    def wake_all(self, connection: Connection) -> None:
+        """See `PaceTable.wake_all`. It misses the timers of claims that are not committed; see `follow_terms`."""
+        connection.execute(_WAKE_ALL)
+        self._looks.discard()
+
+    def follow_terms(self, connection: Connection) -> None:
+        """Let all timers run out if the terms have changed since this connection has set some."""
+        before, after = self._timed_under, self._looks.numbers
+        if before is not None and (before.declared, before.rates) != (after.declared, after.rates):
+            self.wake_all(connection)
+            self._looks.read(connection)
+            self._timed_under = None

@@ -1,0 +1,52 @@
+-- Fair turns. turn_table.py calls these functions. Producers only read here, so they never wait for each other.
+
+CREATE TABLE dibs_turns (
+    clock    bigint NOT NULL,  -- the highest turn that was started
+    shared   bigint NOT NULL,  -- the last turn of the gated jobs without `fair`
+    rank     integer NOT NULL,
+    of_queue text COLLATE "C" NOT NULL,
+    PRIMARY KEY (of_queue, rank)
+) WITH (vacuum_truncate = off);
+
+-- The fields of `Span` for each value, in order.
+CREATE FUNCTION dibs_spans_1(queues text[], ranks integer[], fairs text[])
+RETURNS TABLE (turn_now bigint, first_turn bigint, last_turn bigint) LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT coalesce((SELECT clock FROM dibs_turns WHERE of_queue = q AND rank = r), 0),
+           (SELECT turn FROM dibs_waiting WHERE of_queue = q AND rank = r AND fair = f AND turn IS NOT NULL
+            ORDER BY turn LIMIT 1),
+           (SELECT turn FROM dibs_waiting WHERE of_queue = q AND rank = r AND fair = f AND turn IS NOT NULL
+            ORDER BY turn DESC LIMIT 1)
+    FROM unnest(queues, ranks, fairs) AS given (q, r, f);
+END $$;
+
+CREATE FUNCTION dibs_turns_of_1(seqs bigint[]) RETURNS SETOF dibs_waiting LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN QUERY SELECT * FROM dibs_waiting WHERE place = ANY (seqs) AND turn + 0 IS NOT NULL;
+END $$;
+
+CREATE FUNCTION dibs_assign_turns_1(turns bigint[], seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    FOR number IN 1..cardinality(turns) LOOP
+        UPDATE dibs_waiting SET turn = turns[number], line = chr(3), xid = pg_current_xact_id()
+        WHERE place = seqs[number] AND of_queue || '' = queues[number];
+    END LOOP;
+END $$;
+
+-- Skips a clock that another claim is changing. The next claim makes up for it.
+CREATE FUNCTION dibs_advance_turns_1(q text, of_rank integer, new_clock bigint, new_shared bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_try_advisory_xact_lock('dibs_turns'::regclass::integer, hashtext(q) # of_rank) THEN
+        INSERT INTO dibs_turns AS known (of_queue, rank, clock, shared) VALUES (q, of_rank, new_clock, new_shared)
+        ON CONFLICT (of_queue, rank) DO UPDATE
+        SET clock = greatest(known.clock, new_clock), shared = greatest(known.shared, new_shared);
+    END IF;
+END $$;
