@@ -103,7 +103,8 @@ class _Merger:
         if key and (job := self._next_waiting(call.keys)):
             message, waiting = _to_message(call, prefix, self._skew), _to_message(job, prefix, self._skew)
             self._merged.add(message, job.id, waiting.headers)
-            self._bring_forward(job, waiting, message)
+            if call.seq >= job.last_call or not is_debounced(message):
+                self._bring_forward(job, waiting, message)
         elif key and call.keys.skips and (job := self._running.get(key)):
             self._merged.add(_to_message(call, prefix, self._skew), job.id, _decode_headers(job.headers))
         else:

@@ -137,6 +137,8 @@ class GatedJob(msgspec.Struct, gc=False):
     keys: Keys
     #: JSON.
     headers: bytes
+    #: The `seq` of the call whose content it has, if the engine can merge calls out of their order.
+    last_call: int = 0
 
     @property
     def not_before(self) -> int:
