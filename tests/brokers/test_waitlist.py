@@ -6,8 +6,13 @@ from collections import Counter
 import pytest
 
 from dibs.brokers import waitlist
-from dibs.brokers.waitlist import Ticket, Waitlist
+from dibs.brokers.lines import Ticket
+from dibs.brokers.waitlist import Limits, Waitlist
 from dibs.model.keys import Keys
+
+
+def always_open(_keys, _terms, now):
+    return now
 
 
 def make_ticket(choice, now):
@@ -36,7 +41,7 @@ def search(tickets, held, numbers, now):
 @pytest.mark.parametrize("seed", range(3))
 def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
     monkeypatch.setattr(waitlist, "_SLACK", 10)
-    choice, line, tickets, held, numbers = random.Random(seed).choice, Waitlist(), {}, [], {}
+    choice, line, tickets, held, numbers = random.Random(seed).choice, Waitlist(always_open), {}, [], {}
 
     for now in range(5000):
         match choice(["add", "start", "free"] * 4 + ["remove", "set"]):
@@ -49,7 +54,7 @@ def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
             case "remove" if tickets:
                 line.remove(tickets.pop(choice(list(tickets))).token)
             case "set":
-                line.set_numbers(numbers := {"api": choice([1, 2, 4])})
+                line.set_limits(Limits(numbers := {"api": choice([1, 2, 4])}, {}, {}))
             case _:
                 queue = choice("xy")
                 waiting = [each for each in tickets.values() if queue in (each.queue, *each.keys.queues)]

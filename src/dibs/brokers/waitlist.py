@@ -1,60 +1,59 @@
 """Gated jobs that wait in memory, and the keys in use. It decides which job starts next, in logarithmic time.
 
 A due job is a candidate of its queues. A candidate that meets a full key moves to that key's line. While a key has
-room, the first job of each of its lines is a candidate again, so a long line costs other keys nothing.
+room, the first job of each of its lines is a candidate again, so a long line costs other keys nothing. A key that
+waits for its rate or for the end of a pause is a full key with a timer. A job that is behind another one in its key's
+order is in no line.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
-import msgspec
-
-from dibs.model.keys import Keys
+from dibs.brokers.lines import Item, Line, Rotation, Ticket, first_of, queue_of
+from dibs.brokers.orders import Orders
+from dibs.model.keys import Declared, Keys, Terms, override
 
 #: Removed tickets stay in the heaps until there are this many more of them than waiting ones.
 _SLACK = 1000
 
 
-class Ticket(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What decides when a waiting job starts. Times are ms since 1970."""
+class Limits(NamedTuple):
+    """The arguments of `Keys.terms`."""
 
-    #: The caller's name for the job.
-    token: str
-    queue: str
-    keys: Keys
-    priority: int
-    #: Among equal priorities, the lowest place starts first.
-    place: int
-    due: int | None = None
-    expires: int | None = None
-
-    def is_expired(self, now: int) -> bool:
-        """Tell whether a worker would bury the job instead of running it."""
-        return self.expires is not None and self.expires < now
-
-
-#: Each item is a rank or a time, the ticket's place, and its serial number.
-_Heap = list[tuple[int, int, int]]
+    declared: Mapping[str, Declared]
+    overrides: Mapping[str, int]
+    rates: Mapping[str, float]
 
 
 class Waitlist:
-    """Not thread-safe. The caller reports with `hold` and `free` which keys are in use."""
+    """Not thread-safe. The caller reports with `hold` and `free` which keys are in use, and maintains `orders`."""
 
-    def __init__(self) -> None:
-        self._numbers: dict[str, int] = {}
+    def __init__(self, opens_at: Callable[[Keys, Terms, int], int]) -> None:
+        """`opens_at` returns when a limit's key may start a job. If that becomes earlier, call `reconsider`."""
+        self._opens_at = opens_at
+        self.limits = Limits({}, {}, {})
+        self.orders = Orders(self._call_up)
+        self.rotation = Rotation()
+        self._terms: dict[str, Terms] = {}
         self._used: Counter[str] = Counter()
         self._tickets: dict[int, Ticket] = {}
         self._serials: dict[str, int] = {}
         self._by_unique: dict[str, set[int]] = {}
-        self._last_serial = self._removed = 0
+        self._last_serial = self._removed = self._now = 0
         # By queue; the lines by key and queue.
-        self._delayed: defaultdict[str, _Heap] = defaultdict(list)
-        self._expiring: defaultdict[str, _Heap] = defaultdict(list)
-        self._candidates: defaultdict[str, _Heap] = defaultdict(list)
-        self._lines: dict[str, dict[str, _Heap]] = {}
+        self._delayed: defaultdict[str, list[Item]] = defaultdict(list)
+        self._expiring: defaultdict[str, list[Item]] = defaultdict(list)
+        self._candidates: dict[str, Line] = {}
+        self._lines: dict[str, dict[str, Line]] = {}
+        #: The tokens that wait for their order.
+        self._behind: set[str] = set()
+        #: When to look at a key's lines again, as a mapping and as a heap.
+        self._timers: dict[str, int] = {}
+        self._times: list[tuple[int, str]] = []
 
     def __iter__(self) -> Iterator[Ticket]:
         """Yield the waiting tickets."""
@@ -67,11 +66,15 @@ class Waitlist:
         self._tickets[serial] = ticket
         if ticket.keys.unique and not ticket.keys.is_member:
             self._by_unique.setdefault(ticket.keys.unique, set()).add(serial)
+        if is_behind := not self.orders.may_start(ticket.token):
+            self._behind.add(ticket.token)
         for queue in ticket.keys.waits_in(ticket.queue):
             if ticket.expires is not None:
                 heapq.heappush(self._expiring[queue], (ticket.expires + 1, ticket.place, serial))
+            if is_behind:
+                continue
             if ticket.due is None:
-                heapq.heappush(self._candidates[queue], (-ticket.priority, ticket.place, serial))
+                self._line_in(self._candidates, queue).push(serial)
             else:
                 heapq.heappush(self._delayed[queue], (ticket.due, ticket.place, serial))
 
@@ -80,11 +83,12 @@ class Waitlist:
         if (serial := self._serials.pop(token, None)) is None:
             return
         ticket = self._tickets.pop(serial)
+        self._behind.discard(token)
         if (unique := ticket.keys.unique) and not ticket.keys.is_member:
             self._by_unique[unique].remove(serial)
             if not self._by_unique[unique]:
                 del self._by_unique[unique]
-        self._advance(ticket.keys.unique, ticket.keys.limit_key)
+        self.reconsider(ticket.keys.unique, ticket.keys.limit_key)
         self._removed += 1
         if self._removed > len(self._tickets) + _SLACK:
             self._compact()
@@ -97,23 +101,38 @@ class Waitlist:
 
     def peek(self, queue: str, now: int) -> Ticket | None:
         """Return an expired ticket, or else the best one that may start. To start it, call `hold` and `remove`."""
-        if (ticket := self._first(self._expiring[queue])) is not None and ticket.is_expired(now):
+        self.set_clock(now)
+        if (ticket := first_of(self._expiring[queue], self._tickets)) is not None and ticket.is_expired(now):
             return ticket
-        delayed, candidates = self._delayed[queue], self._candidates[queue]
-        while (ticket := self._first(delayed)) is not None and delayed[0][0] <= now:
-            heapq.heappush(candidates, (-ticket.priority, *heapq.heappop(delayed)[1:]))
-        while (ticket := self._first(candidates)) is not None:
-            capacities = ticket.keys.capacities(self._numbers)
-            if (full := next((key for key, most in capacities.items() if self._used[key] >= most), None)) is None:
+        delayed, candidates = self._delayed[queue], self._line_in(self._candidates, queue)
+        while first_of(delayed, self._tickets) is not None and delayed[0][0] <= now:
+            candidates.push(heapq.heappop(delayed)[2])
+        while (ticket := candidates.first()) is not None:
+            keys = [key for key in (ticket.keys.unique, ticket.keys.limit_key) if key]
+            if not self.orders.may_start(ticket.token):
+                candidates.pop(ticket)
+                self._behind.add(ticket.token)
+            elif (full := next((key for key in keys if not self._has_room(key, ticket.keys)), None)) is None:
                 return ticket
-            heapq.heappush(self._lines.setdefault(full, {}).setdefault(queue, []), heapq.heappop(candidates))
-            self._advance(*(key for key in capacities if key != full))
+            else:
+                self._line_in(self._lines.setdefault(full, {}), queue).push(candidates.pop(ticket))
+                keys.remove(full)
+            self.reconsider(*keys)
         return None
 
+    def peek_any(self, lanes: Iterable[str], now: int) -> Ticket | None:
+        """Return the best ticket of several lanes. Turns count within a queue, and age between queues."""
+        heads = [(lane, ticket) for lane in lanes if (ticket := self.peek(lane, now)) is not None]
+        if len(heads) > 1:
+            heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
+            heads = list({queue_of(lane): (lane, ticket) for lane, ticket in reversed(heads)}.values())
+        return min((ticket for _, ticket in heads), key=lambda head: (-head.priority, head.place), default=None)
+
     def next_time(self, queue: str) -> int | None:
-        """Return when the next ticket of this queue becomes due or expires."""
+        """Return when the next ticket of this queue becomes due or expires, or when any key opens."""
         heaps = self._delayed[queue], self._expiring[queue]
-        return min((heap[0][0] for heap in heaps if self._first(heap) is not None), default=None)
+        times = [heap[0][0] for heap in heaps if first_of(heap, self._tickets) is not None]
+        return min([*times, self._times[0][0]] if self._times else times, default=None)
 
     def hold(self, keys: Keys) -> None:
         """Count a job that a worker holds."""
@@ -125,35 +144,84 @@ class Waitlist:
             self._used[key] -= 1
             if self._used[key] <= 0:
                 del self._used[key]
-            self._advance(key)
+            self.reconsider(key)
 
-    def set_numbers(self, numbers: Mapping[str, int]) -> None:
-        """Replace the numbers of the limits. For a missing name, each job's own number counts."""
-        if numbers != self._numbers:
-            self._numbers = dict(numbers)
-            self._advance(*self._lines)
+    def terms(self, keys: Keys) -> Terms:
+        """Return the terms that count for a limited job."""
+        return self._terms.get(keys.limit) or keys.terms(*self.limits)
 
-    def _advance(self, *keys: str) -> None:
+    def set_limits(self, limits: Limits) -> bool:
+        """Replace the limits, whose mappings must not change afterwards. Return whether they differ."""
+        if limits == self.limits:
+            return False
+        self.limits = limits
+        self._terms = {
+            name: override(declared, limits.overrides.get(name), limits.rates.get(name))
+            for name, declared in limits.declared.items()
+        }
+        self.reconsider_all()
+        return True
+
+    def set_clock(self, now: int) -> None:
+        """Open the keys whose time has come."""
+        has_gone_back, self._now = now < self._now, now
+        if has_gone_back:
+            self.reconsider_all()
+        while self._times and self._times[0][0] <= now:
+            at, key = heapq.heappop(self._times)
+            if self._timers.get(key) == at:
+                del self._timers[key]
+                self.reconsider(key)
+
+    def reconsider(self, *keys: str) -> None:
         """Make the first ticket of each line of these keys a candidate, if the key has room."""
         for key in keys:
             if (lines := self._lines.get(key)) is None:
                 continue
             for queue, line in list(lines.items()):
-                ticket = self._first(line)
-                if ticket is not None and self._used[key] < ticket.keys.capacities(self._numbers)[key]:
-                    heapq.heappush(self._candidates[queue], heapq.heappop(line))
-                if not line:
+                if (ticket := line.first()) is not None and self._has_room(key, ticket.keys):
+                    self._candidates[queue].push(line.pop(ticket))
+                    ticket = line.first()
+                if ticket is None:
                     del lines[queue]
             if not lines:
                 del self._lines[key]
 
-    def _first(self, heap: _Heap) -> Ticket | None:
-        while heap and heap[0][2] not in self._tickets:
-            heapq.heappop(heap)
-        return self._tickets[heap[0][2]] if heap else None
+    def reconsider_all(self) -> None:
+        """Look at every line again, and set the timers again."""
+        self._timers, self._times = {}, []
+        self.reconsider(*self._lines)
+
+    def _has_room(self, key: str, keys: Keys) -> bool:
+        """Tell whether one of a job's keys lets it start. If only time is missing, set the key's timer."""
+        if key == keys.unique:
+            return key not in self._used
+        terms = self.terms(keys)
+        if self._used[key] >= terms.running:
+            return False
+        if (at := self._opens_at(keys, terms, self._now)) <= self._now:
+            return True
+        if key not in self._timers or at < self._timers[key]:
+            self._timers[key] = at
+            heapq.heappush(self._times, (at, key))
+        return False
+
+    def _call_up(self, token: str) -> None:
+        if token in self._behind:
+            self.add(self._tickets[self._serials[token]])
+
+    def _line_in(self, lines: dict[str, Line], queue: str) -> Line:
+        if (line := lines.get(queue)) is None:
+            line = lines[queue] = Line(queue, self._tickets, self.rotation)
+        return line
 
     def _compact(self) -> None:
         self._removed = 0
-        for heaps in (self._delayed, self._expiring, self._candidates, *self._lines.values()):
-            for heap in heaps.values():
-                heap[:] = sorted(item for item in heap if item[2] in self._tickets)
+        for heap in (*self._delayed.values(), *self._expiring.values()):
+            heap[:] = sorted(item for item in heap if item[2] in self._tickets)
+        for lines in (self._candidates, *self._lines.values()):
+            for line in lines.values():
+                line.compact()
+        self.rotation.keep_only(self._tickets.values())
+        self._timers = {key: at for key, at in self._timers.items() if key in self._lines}
+        self._times = sorted((at, key) for key, at in self._timers.items())

@@ -30,6 +30,8 @@ Waiting = Literal["pending", "ready", "stalled"]
 _CALLS = "CREATE TABLE dibs_step_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL) STRICT"
 _STEPS_WAITING = """
 CREATE INDEX dibs_steps_waiting ON dibs_steps (state, queue) WHERE state IN ('pending', 'ready', 'stalled')"""
+# Served by the rowid. A dump keeps this order, in which `take_ready` releases jobs.
+_OLDEST = f"SELECT rowid, {statements.STEP} FROM dibs_steps WHERE rowid > ? ORDER BY rowid LIMIT ?"  # noqa: S608
 
 
 class FlowTable:
@@ -122,7 +124,13 @@ class HoldingFlowTable(FlowTable):
 
     def take_ready(self, queue: str, most: int) -> list[Step]:
         """Release at most `most` ready jobs of a queue, oldest first. Then their inputs no longer change them."""
-        steps = [Step(*row) for row in self._connection.execute(statements.READY, (queue, most))]
+        return self._release([Step(*row) for row in self._connection.execute(statements.READY, (queue, most))])
+
+    def take_if_ready(self, jobs: Collection[str]) -> list[Step]:
+        """Release those of these jobs that are ready, as `take_ready` does."""
+        return self._release([step for step in self.steps(jobs).values() if step.state == "ready"])
+
+    def _release(self, steps: list[Step]) -> list[Step]:
         self._connection.execute(statements.RELEASE, (listed(step.job for step in steps),))
         for step in steps:
             step.state = "released"
@@ -146,10 +154,10 @@ class HoldingFlowTable(FlowTable):
 
         Records may be applied between two pages. The dump and those records together then give the same tables.
         """
-        steps = self.page("", most)
-        while steps:
-            yield self._to_records(steps)
-            steps = self.page(steps[-1].job, most)
+        after = 0
+        while rows := self._connection.execute(_OLDEST, (after, most)).fetchall():
+            yield self._to_records([Step(*row[1:]) for row in rows])
+            after = rows[-1][0]
 
     def _to_records(self, steps: Sequence[Step]) -> list[Record]:
         execute, jobs = self._connection.execute, (listed(step.job for step in steps),)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from typing import assert_never
 
 import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.gate import Blocker, GateReport, Group, find_blockers, make_report
+from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.flow_state import FlowState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
 from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
+from dibs.brokers.waitlist import Waitlist
 
 #: No job starts while a report is built, so a report is cached for one second per this many jobs.
 _JOBS_PER_SECOND = 10_000
@@ -22,25 +24,28 @@ _JOBS_PER_SECOND = 10_000
 class Answers:
     """Reads the state, and never changes it."""
 
-    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, flows: FlowState) -> None:
+    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist, flows: FlowState) -> None:
         self._backlog = backlog
         self._registry = registry
+        self._waitlist = waitlist
         self._flows = flows
         self._report = GateReport(limits=[])
         #: The time, number of jobs and limits for which `_report` was made.
         self._reported_at = self._reported_jobs = 0
         self._reported_numbers: object = None
 
-    def answer(self, question: Question, overrides: Mapping[str, int], now: int, *, is_full: bool) -> Answer:
-        """Answer a question. `overrides` holds the limits that were set manually."""
+    def answer(self, question: Question, now: int, *, is_full: bool) -> Answer:
+        """Answer a question."""
         match question.topic:
             case "counts":
                 return Answer(question.id, counts=self._count_ready(now))
             case "report":
-                report = self._make_report(overrides, now)
+                report = self._make_report(now)
                 return Answer(question.id, report=msgspec.structs.replace(report, is_full=is_full))
             case "blockers":
-                return Answer(question.id, blockers=self._find_blockers(question.job_id, overrides, now))
+                blockers = self._find_blockers(question.job_id, now)
+                turns = [each for each in blockers if each.kind == "fair"]
+                return Answer(question.id, blockers=[each for each in blockers if each not in turns], turns=turns)
             case "links":
                 return Answer(question.id, links=self._flows.table.links(question.job_id))
             case "summary":
@@ -55,22 +60,48 @@ class Answers:
         counts = Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received)
         return dict(counts + self._flows.releases.count_ready())
 
-    def _make_report(self, overrides: Mapping[str, int], now: int) -> GateReport:
-        jobs, numbers = self._backlog.jobs.values(), (self._registry.declared_limits, overrides)
+    def _make_report(self, now: int) -> GateReport:
+        jobs, numbers = self._backlog.jobs.values(), self._waitlist.limits
         lifetime = min(len(jobs), self._reported_jobs) // _JOBS_PER_SECOND * 1000
         if numbers != self._reported_numbers or not 0 <= now - self._reported_at < lifetime:
-            self._report = make_report((self._group(job, now) for job in jobs if job.has_keys), *numbers)
+            groups = (self._group(job, now) for job in jobs if job.keys.is_gated)
+            paces = self._flows.paces.find_paused(now) | self._find_paces(jobs)
+            declared, overrides, rates = numbers
+            self._report = make_report(groups, declared, overrides, rates=rates, paces=paces, now=now)
             self._reported_at, self._reported_jobs, self._reported_numbers = now, len(jobs), numbers
         return self._report
 
-    def _find_blockers(self, job_id: str, overrides: Mapping[str, int], now: int) -> list[Blocker]:
+    def _find_blockers(self, job_id: str, now: int) -> list[Blocker]:
         jobs, holders = self._backlog.jobs, self._registry.holders
         waiting = next((job for job in self._backlog.find(job_id) if job.token not in holders), None)
         if waiting is None:
             return []
         held = (self._group(jobs[token], now) for token in holders if token in jobs)
         running = (group for group in held if group.status == "running")
-        return find_blockers(self._group(waiting, now), running, {**self._registry.declared_limits, **overrides})
+        declared, overrides, rates = self._waitlist.limits
+        group, paces, ahead = self._group(waiting, now), self._find_paces([waiting]), self._count_ahead(waiting, now)
+        return find_blockers(group, running, declared, overrides, rates=rates, paces=paces, now=now, ahead=ahead)
+
+    def _find_paces(self, jobs: Iterable[GatedJob]) -> dict[str, Pace]:
+        limited = {job.keys.limit_key: job.keys for job in jobs if job.keys.limit}
+        found = ((key, self._flows.paces.find(keys, self._waitlist.terms(keys))) for key, keys in limited.items())
+        return {key: pace for key, pace in found if pace is not None}
+
+    def _count_ahead(self, job: GatedJob, now: int) -> int:
+        """Count the due jobs that start before a fair job if all values take turns, beginning with the oldest."""
+        if not (job.keys.fair and job.is_due(now)):
+            return 0
+        scope = job.message.queue, job.message.priority
+        places: defaultdict[str, list[int]] = defaultdict(list)
+        for other in self._backlog.jobs.values():
+            is_rival = (other.message.queue, other.message.priority) == scope and other.is_due(now)
+            if is_rival and other.token not in self._registry.holders:
+                places[other.keys.fair].append(other.place)
+        rounds = sum(place < job.place for place in places[job.keys.fair])
+        return sum(
+            min(rounds, len(each)) + sum(place < job.place for place in sorted(each)[rounds : rounds + 1])
+            for each in places.values()
+        )
 
     def _group(self, job: GatedJob, now: int) -> Group:
         message, holders = job.message, self._registry.holders.get(job.token)
@@ -78,4 +109,6 @@ class Answers:
             return Group(job.keys, message.task or "", message.queue, "running", message.id)
         status: PurgeState = "ready" if job.is_due(now) else "delayed"
         since = max(job.place // 1_000_000, message.due or 0)
-        return Group(job.keys, message.task or "", message.queue, status, message.id, since=since)
+        first = self._waitlist.orders.find_first(job.token)
+        behind = "" if first is None else self._backlog.jobs[first].message.id
+        return Group(job.keys, message.task or "", message.queue, status, message.id, since=since, behind=behind)

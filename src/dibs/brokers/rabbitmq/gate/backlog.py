@@ -13,8 +13,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from dibs.brokers.lines import LANE, Ticket
 from dibs.brokers.rabbitmq.queues.stamp import Stamp
-from dibs.brokers.waitlist import Ticket
 from dibs.model.keys import Keys, read_keys, with_keys
 from dibs.model.message import Message
 
@@ -36,7 +36,7 @@ _EMPTY: dict[str, Any] = {}
 
 def flow_lane(queue: str) -> str:
     """Return the waitlist's name for a queue's members of flows. They wait apart: older workers cannot run them."""
-    return f"{queue}\0flows"
+    return f"{queue}{LANE}flows"
 
 
 class GatedJob(msgspec.Struct, kw_only=True, gc=False):
@@ -44,6 +44,9 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
 
     token: str
     place: int
+    #: As in `Stamp`.
+    position: int
+    called: int
     is_call: bool
     keys: Keys
     #: Without its body, headers, properties and error. `GatedJobs.load` adds them.
@@ -62,6 +65,8 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
     is_cancelled: bool = False
     #: It comes from the log of flows, so it has no receipt and is never published.
     is_member: bool = False
+    #: See `Ticket.turn`.
+    turn: int = 0
 
     @property
     def ticket(self) -> Ticket:
@@ -75,12 +80,8 @@ class GatedJob(msgspec.Struct, kw_only=True, gc=False):
             place=self.place,
             due=message.due,
             expires=message.expires,
+            turn=self.turn,
         )
-
-    @property
-    def has_keys(self) -> bool:
-        """Whether it is unique or limited. A member of a flow may be neither."""
-        return bool(self.keys.unique or self.keys.limit)
 
     def is_due(self, now: int) -> bool:
         """Return whether its delay is over."""
@@ -107,21 +108,26 @@ class GatedJobs:
 
     def add(self, message: Message, stamp: Stamp) -> GatedJob:
         """Add a job whose token is new."""
-        payload = msgspec.msgpack.encode((message.body, message.headers, message.properties, message.error))
+        row, size_bytes = self._store(message)
         job = self.jobs[stamp.token] = GatedJob(
             token=stamp.token,
             place=stamp.place,
+            position=stamp.position,
+            called=stamp.called,
             is_call=stamp.is_call,
             keys=read_keys(message.headers) or Keys(),
-            message=replace(
-                message, queue=sys.intern(stamp.queue), body=b"", headers=_EMPTY, properties=_EMPTY, error=None
-            ),
-            row=self.database.execute(_INSERT, (payload,)).lastrowid,
-            size_bytes=len(payload),
+            message=_strip(message, stamp.queue),
+            row=row,
+            size_bytes=size_bytes,
         )
         self.tokens.setdefault(message.id, []).append(job.token)
-        self.size_bytes += job.size_bytes
         return job
+
+    def rewrite(self, job: GatedJob, message: Message) -> None:
+        """Give a job another message with the same id."""
+        self._discard(job)
+        job.row, job.size_bytes = self._store(message)
+        job.keys, job.message = read_keys(message.headers) or Keys(), _strip(message, message.queue)
 
     def load(self, job: GatedJob) -> Message:
         """Return a job's whole message."""
@@ -153,9 +159,22 @@ class GatedJobs:
         tokens.remove(job.token)
         if not tokens:
             del self.tokens[job.message.id]
-        self.size_bytes -= job.size_bytes
-        self.database.execute(_DELETE, (job.row,))
+        self._discard(job)
 
     def close(self) -> None:
         """Delete the temporary database."""
         self.database.close()
+
+    def _store(self, message: Message) -> tuple[int | None, int]:
+        payload = msgspec.msgpack.encode((message.body, message.headers, message.properties, message.error))
+        row = self.database.execute(_INSERT, (payload,)).lastrowid
+        self.size_bytes += len(payload)
+        return row, len(payload)
+
+    def _discard(self, job: GatedJob) -> None:
+        self.size_bytes -= job.size_bytes
+        self.database.execute(_DELETE, (job.row,))
+
+
+def _strip(message: Message, queue: str) -> Message:
+    return replace(message, queue=sys.intern(queue), body=b"", headers=_EMPTY, properties=_EMPTY, error=None)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from pika import exceptions
 
+from dibs.brokers.pacing import drops_limit, pause_of
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
@@ -27,7 +28,9 @@ from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import AccessRefused, DibsError
 from dibs.model.backoff import Backoff
+from dibs.model.keys import Declared
 from dibs.model.message import Delivery, Message
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
 if TYPE_CHECKING:
@@ -71,7 +74,7 @@ class GatedConsumer(RabbitConsumer):
         """Whether an outcome that may release further jobs is on its way to the log of flows. Thread-safe."""
         return not all(map(_is_logged, self._unlogged.copy()))
 
-    def declare_limits(self, limits: Mapping[str, int]) -> None:
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Join the gate with these limits. See `Consumer.declare_limits`."""
         self._check_process()
         self.uses_gate = True
@@ -118,6 +121,14 @@ class GatedConsumer(RabbitConsumer):
                 self._finish(participant.link, leaving, timeout)
         finally:
             participant.close()
+
+    def _prepare(
+        self, hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut
+    ) -> Replacement | None:
+        if isinstance(hold, GatedReceipt):
+            hold.is_retried, hold.pause = isinstance(outcome, RetryIn), pause_of(outcome)
+            hold.drops_limit = drops_limit(message, outcome)
+        return super()._prepare(hold, message, outcome)
 
     def _on_flow_outcome(self, hold: HeldMessage) -> None:
         self.use_gate()

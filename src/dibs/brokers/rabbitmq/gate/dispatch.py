@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
+from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
 from dibs.brokers.rabbitmq.gate.worker_registry import Peer, WorkerRegistry
-from dibs.brokers.waitlist import Ticket, Waitlist
-from dibs.model.keys import mark_undeclared
+from dibs.brokers.waitlist import Waitlist
+from dibs.model.keys import Keys, mark_undeclared
 
 #: The approximate maximum bytes of jobs that one step loads for its orders, and for its copies.
 STEP_BYTES = 8 * 1024 * 1024
@@ -20,10 +21,11 @@ STEP_BYTES = 8 * 1024 * 1024
 class Dispatcher:
     """The part of the owner that starts jobs."""
 
-    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist) -> None:
+    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist, paces: PaceBook) -> None:
         self._backlog = backlog
         self._registry = registry
         self._waitlist = waitlist
+        self._paces = paces
         self._budget = 0
 
     def dispatch(self, now: int) -> int | None:
@@ -50,7 +52,8 @@ class Dispatcher:
         """
         queues, is_due = set(peer.lanes), peer.report.offer.takes == "ready"
         tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]
-        peer.selection = deque(ticket.token for ticket in sorted(tickets, key=lambda ticket: ticket.place))
+        tickets.sort(key=lambda ticket: self._backlog.jobs[ticket.token].position or ticket.place)
+        peer.selection = deque(ticket.token for ticket in tickets)
         peer.needs_selection = is_full and (gains_room or bool(tickets))  # unread jobs will take their places
 
     def _hand_over(self, peer: Peer, selection: deque[str]) -> None:
@@ -70,28 +73,43 @@ class Dispatcher:
         lanes = {peer: set(peer.lanes) for peer in workers}
         while self._budget > 0:
             workers = [peer for peer in workers if peer.room > 0]
-            heads = self._heads(queues := set[str]().union(*map(lanes.__getitem__, workers)), now)
-            if not heads:
+            queues = set[str]().union(*map(lanes.__getitem__, workers))
+            if (ticket := self._waitlist.peek_any(queues, now)) is None:
                 return
-            ticket = min(heads, key=lambda head: (-head.priority, head.place))
             job, queue = self._backlog.jobs[ticket.token], ticket.queue
             if queue not in queues:
                 queue = min(queues.intersection(ticket.keys.queues))
                 job.message = replace(job.message, queue=queue)
             serving = (peer for peer in workers if queue in lanes[peer])
             peer = max(serving, key=lambda peer: peer.room)
-            self._assign(peer, job, needs_keys=not ticket.is_expired(now))
-
-    def _heads(self, queues: Iterable[str], now: int) -> list[Ticket]:
-        return [ticket for queue in queues if (ticket := self._waitlist.peek(queue, now)) is not None]
+            if is_start := not ticket.is_expired(now):
+                turn = self._waitlist.rotation.start(ticket, queue)
+                job.turn = turn if job.keys.fair else 0
+                if job.keys.limit and (terms := self._waitlist.terms(job.keys)).rate:
+                    self._paces.start(job.token, job.keys, terms, now)
+            self._assign(peer, job, needs_keys=is_start)
 
     def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
-            keys = replace(job.keys, unique_label="", by_label="", queues=())  # every report repeats them
+            keys = _in_use(job.keys)
             message = mark_undeclared(message, self._registry.declared_limits)
-        self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message))
+        # A retry arrives after the jobs that share its position, and must still precede them.
+        position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
+        self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message, position))
         self._budget -= job.size_bytes
+
+
+def _in_use(keys: Keys) -> Keys:
+    """Return only the fields that matter while the job runs, because every report repeats them."""
+    return Keys(
+        unique=keys.unique,
+        skips=keys.skips,
+        follows=keys.follows,
+        is_member=keys.is_member,
+        limit=keys.limit,
+        by=keys.by,
+    )
 
 
 def _hint(peer: Peer, *, has_more: bool) -> None:

@@ -1,6 +1,6 @@
 """Consumes the log of flows on the owner's connection, and carries out each `FlowStep`.
 
-Unique and limited jobs do not depend on the log: an owner that cannot open it serves them, and tries again.
+An owner that cannot open the log still serves unique and limited jobs, and tries again.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.flow_entries import changes_outcomes
 from dibs.brokers.rabbitmq.gate.flow_state import FlowState, FlowStep, Snapshot
-from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, LogPart, Returns
+from dibs.brokers.rabbitmq.gate.protocol import OWNER_KIND, Logged
 from dibs.brokers.rabbitmq.gate.recorder import Recorder
 from dibs.brokers.rabbitmq.ledger.entries import Cancel
 from dibs.brokers.rabbitmq.queues.topology import FLOWS
@@ -140,7 +140,7 @@ class FlowLink:
         channel.check()
         channel.acknowledge(snapshot.tag, ())  # one frame: a part of the old messages could revive ended jobs
 
-    async def _store(self, signals: Iterable[LogPart | Returns | None]) -> None:
+    async def _store(self, signals: Iterable[Logged | None]) -> None:
         envelopes = []
         for signal in signals:
             if signal is not None:

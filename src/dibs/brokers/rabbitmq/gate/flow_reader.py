@@ -1,6 +1,7 @@
 """Reads the log of flows in order, and tracks the messages that the next snapshot replaces. It needs no connection.
 
-The log has lists of records, and the messages of owners: markers, crash counts, and lists that are split into parts.
+The log has lists of records, and the messages of owners: markers, crash counts, paces, and lists that are split into
+parts.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 
-from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker, Returns, Signal
+from dibs.brokers.rabbitmq.gate.protocol import LogPart, Marker, Paces, Returns, Signal
 from dibs.brokers.rabbitmq.queues.stamp import new_token
 
 #: The largest part. Amazon MQ allows messages of 512 KiB by default.
@@ -76,8 +77,8 @@ class LogReader:
         tags, self._markers = self._markers, []
         return tags
 
-    def read(self) -> bytes | Returns | None:
-        """Return the next encoded records or crash counts. The caller applies them before it reads again."""
+    def read(self) -> bytes | Returns | Paces | None:
+        """Return the next encoded records, crash counts or paces. The caller applies them before it reads again."""
         while self._unread:
             tag, content = self._unread.popleft()
             if isinstance(content, Marker):
@@ -91,7 +92,7 @@ class LogReader:
             self.held += 1
             if isinstance(content, LogPart):
                 content = self._join(content)
-            if isinstance(content, bytes | Returns):
+            if isinstance(content, bytes | Returns | Paces):
                 return content
         return None
 

@@ -18,7 +18,7 @@ from dibs.brokers.flows.table import HoldingFlowTable
 from dibs.brokers.flows.update import Effects
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flow_reader import PART_BYTES
-from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.brokers.rabbitmq.queues.stamp import POSITION, Stamp
 from dibs.model.flows import release, with_problem
 from dibs.model.message import Message
 
@@ -71,6 +71,8 @@ class Releases:
         #: The queues that may have ready jobs in the table.
         self._queues: set[str] = set()
         self._runs: dict[str, _Run] = {}
+        #: The jobs that are ready again after a run. They may be first in an order, so they wait for no window.
+        self._retried: set[str] = set()
         self._windows: Counter[str | None] = Counter()
         #: How many workers were lost while they held a member, by token.
         self.returns: dict[str, int] = {}
@@ -92,6 +94,7 @@ class Releases:
     def add(self, effects: Effects) -> None:
         """Note the effects of records."""
         self._queues.update(step.queue for step in effects.ready)
+        self._retried.update(step.job for step in effects.ready if step.job in self._runs)
         for job, _ in effects.finished_runs:
             self._untried.pop(job, None)
             if (run := self._runs.pop(job, None)) is not None:
@@ -104,6 +107,9 @@ class Releases:
         if self._untried and self._knows_size(self.untried_bytes):
             untried, self._untried = self._untried, {}
             self._start([step for step, _ in untried.values()], now)
+        if self._retried:
+            retried, self._retried = self._retried, set()
+            self._start(self._table.take_if_ready(retried), now)
         for queue in list(self._queues):
             self._start_queue(queue, min(WINDOW - self._windows[queue], _STEP_JOBS), now)
 
@@ -172,7 +178,12 @@ class Releases:
             self._entries.release(step, message, now)
         if token in self.returns:
             message = replace(message, returns=self.returns[token])
-        self._gate.start_member(message, Stamp(token, step.queue, time.time_ns()))
+        # Every owner derives the same position: the middle of the millisecond in which the job became ready.
+        position = step.changed * 1_000_000 + 500_000
+        if type(kept := message.headers.get(POSITION)) is int:
+            headers = {name: value for name, value in message.headers.items() if name != POSITION}
+            message, position = replace(message, headers=headers), kept
+        self._gate.start_member(message, Stamp(token, step.queue, time.time_ns(), position=position))
 
     def _knows_size(self, size: int) -> bool:
         return size <= self._tried_bytes or self._size_limit is not None

@@ -11,7 +11,7 @@ import logging
 import sqlite3
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 import msgspec
@@ -26,7 +26,8 @@ from dibs.brokers.rabbitmq.gate.flow_duplicates import Duplicates
 from dibs.brokers.rabbitmq.gate.flow_entries import FlowEntries
 from dibs.brokers.rabbitmq.gate.flow_reader import LogReader
 from dibs.brokers.rabbitmq.gate.flow_releases import MemberGate, Releases, member_token
-from dibs.brokers.rabbitmq.gate.protocol import LogPart, Returns, Signal
+from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
+from dibs.brokers.rabbitmq.gate.protocol import Logged, LogPart, Paces, Returns, Signal
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.model.flows import FIRST_VERSION
@@ -54,7 +55,7 @@ class Snapshot(NamedTuple):
 
     tag: int
     #: None marks a pause in long work.
-    messages: Iterator[LogPart | Returns | None]
+    messages: Iterator[Logged | None]
 
 
 class FlowStep(msgspec.Struct):
@@ -65,7 +66,7 @@ class FlowStep(msgspec.Struct):
     #: Ledger entries, each with the `reply_to` of its job.
     entries: list[tuple[Entry, object]] = []
     #: Wait for their confirm.
-    to_log: list[LogPart | Returns] = []
+    to_log: list[Logged] = []
     snapshot: Snapshot | None = None
     #: The delivery tags to acknowledge.
     spent: list[int] = []
@@ -85,6 +86,7 @@ class FlowState:
         self._control = control
         self._gate = gate
         self.log = LogReader(name)
+        self.paces = PaceBook(name)
         self.table = HoldingFlowTable(database)
         self._entries = FlowEntries(self.table, worker)
         self.releases = Releases(self.table, gate, self._entries)
@@ -184,6 +186,7 @@ class FlowState:
         if self.log.is_ready:
             step.to_log += self._encode(self._unlogged)
             step.to_log += [Returns(self._returns)] if self._returns else []
+            step.to_log += self.paces.take_unlogged()
             self._unlogged, self._returns = [], {}
         if not (self._unapplied or is_last) and self._needs_snapshot():
             step.snapshot = self._take_snapshot(now)
@@ -201,6 +204,9 @@ class FlowState:
             if isinstance(content, Returns):
                 for token, returns in content.counts.items():
                     self.releases.returns[token] = max(returns, self.releases.returns.get(token, 0))
+                continue
+            if isinstance(content, Paces):
+                self.paces.on_log(content)
                 continue
             try:
                 self._unapplied.extend(_decode(content))
@@ -261,7 +267,7 @@ class FlowState:
         if not self.log.is_ready:
             return held >= MAX_HELD  # the marker may be beyond the prefetch
         if held >= self._most_held:  # counting reads every flow
-            self._most_held = min(max(self.table.count_steps() // 4, MIN_HELD), MAX_HELD)
+            self._most_held = min(max((self.table.count_steps() + len(self.paces)) // 4, MIN_HELD), MAX_HELD)
         return held >= self._most_held or (self._age >= SNAPSHOT_AFTER and self.log.last_tag > 0)
 
     def _take_snapshot(self, now: int) -> Snapshot:
@@ -271,9 +277,11 @@ class FlowState:
             self.releases.forget_returns()
         tag, unjoined = self.log.replace_held()
         self._age, self._most_held, self._snapshot_marker = 0, MIN_HELD, self.log.request_marker()
-        return Snapshot(tag, self._dump(unjoined, now - REMEMBER if may_forget else None))
+        return Snapshot(
+            tag, chain(self._dump(unjoined, now - REMEMBER if may_forget else None), self.paces.dump(now))
+        )
 
-    def _dump(self, unjoined: list[LogPart], finished_before: int | None) -> Iterator[LogPart | Returns | None]:
+    def _dump(self, unjoined: list[LogPart], finished_before: int | None) -> Iterator[Logged | None]:
         yield from unjoined
         while finished_before is not None and (flows := self.table.finished(finished_before, SLICE)):
             self.table.forget(flows, SLICE)

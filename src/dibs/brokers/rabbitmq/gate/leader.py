@@ -137,7 +137,7 @@ class _Term:
                 break
             if not step.to_jobs:  # otherwise the first consumer of jobs may be due
                 next_at = min(filter(None, (step.next_at, flows.next_at)), default=None)
-                due_in = TICK if next_at is None else (next_at - now_ms()) / 1000
+                due_in = TICK if next_at is None else next_at / 1000 - time.time()  # a rate loses each late ms
                 await _wait(self.news, min(due_in, tick_at - time.monotonic()))
         await asyncio.gather(*(reach_queue(channel, self._names.gate_jobs) for channel in self._intake.channels))
         self._finished.set()

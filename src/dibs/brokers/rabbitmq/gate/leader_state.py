@@ -6,13 +6,18 @@ A new owner starts and merges nothing until it has taken over:
 2. It begins a higher term, and waits until each of those workers has reported that term or is gone.
 3. It reads the jobs up to its marker. Only their order and merging depend on this, not the limits.
 
-Members of flows come from `FlowState`, which reads its own log after step 2.
+Members of flows come from `FlowState`, which reads its own log after step 2. Limited jobs wait for that, because the
+log has the pauses and rates of their keys.
+
+Jobs, members and reports come through three queues, which overtake each other. So an ordered job starts only after
+markers have shown that its predecessors are read, and a key stays closed until they have shown that of its retry.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -30,9 +35,9 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Merged
 from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
-from dibs.brokers.waitlist import Waitlist
+from dibs.brokers.waitlist import Limits, Waitlist
 from dibs.errors import BrokerUnavailable
-from dibs.model.merging import DroppedHeader, bring_forward, find_dropped
+from dibs.model.merging import DroppedHeader, bring_forward, find_dropped, is_debounced
 from dibs.model.message import Message
 from dibs.outcome import Cancelled
 
@@ -69,12 +74,15 @@ class Step(msgspec.Struct):
     next_at: int | None = None
 
 
+_Work = Question | Peer | list[str] | Callable[[], None]
+
+
 class _Deferred(NamedTuple):
-    """A question, a selection, or the tokens of orphans, with the markers for which it waits."""
+    """A question, a selection, the tokens of orphans or a change of an order, with the markers that it awaits."""
 
     marker: int
     log_marker: int
-    work: Question | Peer | list[str]
+    work: _Work
     receipt: object
 
 
@@ -87,11 +95,13 @@ class LeaderState:
         self._control = control
         self._worker = worker
         self._name = new_token()
-        self._waitlist = Waitlist()
-        self.registry = WorkerRegistry(self._waitlist, max_silence=max_silence)
-        self._dispatcher = Dispatcher(backlog, self.registry, self._waitlist)
         self.flows = FlowState(self._name, backlog.database, control, self, worker=worker)
-        self._answers = Answers(backlog, self.registry, self.flows)
+        self._paces = self.flows.paces
+        self._waitlist = Waitlist(self._paces.opens_at)
+        self._orders = self._waitlist.orders
+        self.registry = WorkerRegistry(self._waitlist, max_silence=max_silence)
+        self._dispatcher = Dispatcher(backlog, self.registry, self._waitlist, self._paces)
+        self._answers = Answers(backlog, self.registry, self._waitlist, self.flows)
         self._step = Step(to_reports=[Marker(self._name)])
         self._ticks = self._silence = 0
         #: Whether the takeover is complete.
@@ -101,6 +111,8 @@ class LeaderState:
         self._deferred: deque[_Deferred] = deque()
         #: The members that a lost worker held. Their ends may be in the unread part of the log.
         self._orphans: set[str] = set()
+        #: The ordered jobs whose markers are not requested yet.
+        self._entered: list[str] = []
         self._arrivals: deque[GatedJob | CancelNotice] = deque()
         #: The receipts of replaced reports, each with its tick.
         self._spent: deque[tuple[int, object]] = deque()
@@ -109,6 +121,8 @@ class LeaderState:
         self._drops_copies = False
         #: The job of each recently merged call, by id. The ledger has the older ones.
         self._aliases: OrderedDict[str, str] = OrderedDict()
+        #: The debounced calls that were read during the takeover. A former owner may have merged them.
+        self._inherited: set[str] = set()
         #: During the takeover: the returns of unread jobs whose workers are gone.
         self._returns: dict[str, int] = {}
         #: The tokens to renew early.
@@ -151,6 +165,8 @@ class LeaderState:
         if (job := self._backlog.jobs.get(stamp.token)) is None:
             job = self._backlog.add(message, stamp)
             self._arrivals.append(job)
+            if job.keys.debounce and not self.is_ready:
+                self._inherited.add(job.token)
         self._acknowledge(job)  # an older copy
         job.receipt, job.is_spared = receipt, False
         self._backlog.touch(job, self._ticks)
@@ -172,6 +188,7 @@ class LeaderState:
             job = self._backlog.add(message, stamp)
             job.is_member = job.is_admitted = True
             job.since = self._ticks
+            self._keep_order(job)
             self._line_up(job.token)
 
     def end_member(self, token: str) -> None:
@@ -198,7 +215,8 @@ class LeaderState:
             self._step.to_reports.append(Marker(self._name))
         if self._marker_read < self._marker_sent:
             self._step.to_jobs.append(Marker(self._name, self._marker_sent))
-        while self.is_ready and self._spent and self._spent[0][0] + _LINGER <= self._ticks:
+        may_acknowledge = self.is_ready and not self._paces.has_unapplied_pauses
+        while may_acknowledge and self._spent and self._spent[0][0] + _LINGER <= self._ticks:
             self._step.acknowledged.append(self._spent.popleft()[1])
 
     def step(self, now: int, *, is_full: bool = False) -> Step:
@@ -210,6 +228,9 @@ class LeaderState:
         self._check_term()
         self._take_over(is_full=is_full)
         self.flows.read()
+        log = self.flows.log
+        if self.reads_jobs and self._paces.advance(now, is_log_read=log.is_ready, is_log_expected=log.is_expected):
+            self._waitlist.reconsider_all()
         if self.is_ready:
             self._admit(now)
             if self._arrivals:
@@ -251,7 +272,7 @@ class LeaderState:
         self._marker_sent += 1
         self._step.to_jobs.append(Marker(self._name, self._marker_sent))
 
-    def _defer(self, work: Question | Peer | list[str], receipt: object) -> None:
+    def _defer(self, work: _Work, receipt: object) -> None:
         """Postpone work until all jobs and records that were stored before it have been read."""
         self._deferred.append(_Deferred(self._marker_sent + 1, self.flows.log.request_marker(), work, receipt))
 
@@ -262,10 +283,33 @@ class LeaderState:
             yield self._deferred.popleft()
 
     def _decide(self, now: int, *, is_full: bool) -> None:
-        overrides = self._control.limits
-        self._waitlist.set_numbers({**self.registry.declared_limits, **overrides})
+        self._inherited.clear()
+        self._waitlist.set_clock(now)
+        if self._waitlist.set_limits(
+            Limits(self.registry.declared_limits, self._control.limits, self._control.rates)
+        ):
+            for job in self._backlog.jobs.values():
+                self._keep_order(job)
         self._apply_cancels(now)
         self.flows.advance(now)
+        questions = self._run_deferred(now, is_full=is_full)
+        if self._entered:
+            self._defer(partial(self._orders.settle, self._entered), None)
+            self._entered, self._step.next_at = [], now
+        next_at = self._dispatcher.dispatch(now)
+        self._step.next_at = self._step.next_at or next_at
+        for question in questions:
+            answer = self._answers.answer(question, now, is_full=is_full)
+            self._step.to_inboxes.append((question.inbox, answer))
+        for peer in self.registry.peers.values():
+            if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
+                peer.needs_selection, self._step.next_at = False, now
+                self._defer(peer, None)
+        if self._renew():
+            self._step.next_at = now
+
+    def _run_deferred(self, now: int, *, is_full: bool) -> list[Question]:
+        """Do the work whose markers are back. Return the questions among it."""
         questions = []
         for _, _, work, receipt in self._take_deferred():
             if isinstance(work, list):
@@ -280,24 +324,24 @@ class LeaderState:
                     self._defer(work, None)
                     continue
                 self._dispatcher.select(work, now, is_full=is_full, gains_room=self._drops_copies)
-            else:
+            elif isinstance(work, Question):
                 questions.append(work)
                 self._step.acknowledged.append(receipt)
-        next_at = self._dispatcher.dispatch(now)
-        self._step.next_at = self._step.next_at or next_at
-        for question in questions:
-            answer = self._answers.answer(question, overrides, now, is_full=is_full)
-            self._step.to_inboxes.append((question.inbox, answer))
-        for peer in self.registry.peers.values():
-            if peer.report.offer.takes and peer.needs_selection and peer.selection is None:
-                peer.needs_selection, self._step.next_at = False, now
-                self._defer(peer, None)
-        if self._renew():
-            self._step.next_at = now
+            elif self.flows.releases.has_more:  # a predecessor may be among those members
+                self._step.next_at = now
+                self._defer(work, None)
+            else:
+                work()
+        return questions
 
     # Workers
 
     def _update(self, report: Report, receipt: object) -> None:
+        self._paces.add_pauses(report.pauses)
+        for key in report.outdated:
+            self._paces.forget_key(key)
+            self._waitlist.reconsider(key)
+        self._close_orders([key for token, key in report.retried.items() if token not in self._ended])
         for token in report.ended:
             self._end(token)
         peer = self.registry.peers.get(report.inbox) or Peer(report)
@@ -305,12 +349,14 @@ class LeaderState:
             self._spent.append((self._ticks, receipt))
             return
         if peer.receipt is not None:
-            if self.is_ready or peer.report.ended:
+            if self.is_ready or peer.report.ended or peer.report.pauses:
                 self._spent.append((self._ticks, peer.receipt))
             else:  # a long takeover must not use up the prefetch
                 self._step.acknowledged.append(peer.receipt)
         peer.receipt = receipt
-        for token in self.registry.update(peer, report):
+        self._paces.take_back(token for token in report.declined if token in peer.holds)
+        self._paces.forget_starts(freed := self.registry.update(peer, report))
+        for token in freed:
             if token in report.declined:
                 self._merge_again(token)
             self._line_up(token)
@@ -321,7 +367,10 @@ class LeaderState:
         self._spent.append((self._ticks, peer.receipt))
         for token, hold in peer.report.holds.items():
             self._count_returns(token, hold.returns + 1)  # the same result if the next owner reads the report again
-        tokens = self.registry.remove(peer)
+        # It may have stored a retry without reporting it.
+        ordered = (hold for token, hold in peer.holds.items() if token in self._orders or not self.is_ready)
+        self._close_orders([hold.keys.limit_key for hold in ordered if hold.keys and hold.keys.limit])
+        self._paces.forget_starts(tokens := self.registry.remove(peer))
         if orphans := list(filter(is_member_token, tokens)):
             self._orphans.update(orphans)
             self._defer(orphans, None)
@@ -339,6 +388,24 @@ class LeaderState:
             if not job.is_member:
                 self._stale.add(token)
 
+    # Order
+
+    def _keep_order(self, job: GatedJob) -> None:
+        """Put a job into the order of its key, or take it out if its limit is no longer ordered."""
+        if job.keys.limit and self._waitlist.terms(job.keys).is_ordered:
+            if job.token not in self._orders:
+                self._orders.enter(job.token, job.keys.limit_key, job.position or job.place)
+                self._entered.append(job.token)
+        elif job.token in self._orders:
+            self._orders.leave(job.token)
+            self._line_up(job.token)
+
+    def _close_orders(self, keys: Sequence[str]) -> None:
+        """Start no ordered job of these keys until the retries that are stored by now have been read."""
+        for key in keys:
+            self._orders.close(key)
+            self._defer(partial(self._orders.reopen, key), None)
+
     # Arrivals and merges
 
     def _admit(self, now: int) -> None:
@@ -354,9 +421,10 @@ class LeaderState:
             elif (target := self._find_target(job, now)) is None:
                 job.is_admitted = True
                 self._aliases.pop(job.message.id, None)
+                self._keep_order(job)
                 self._line_up(job.token)
             elif self._merge(job, target, now):
-                size += 0 if target.token in merges else target.size_bytes
+                size += target.size_bytes if job.keys.debounce or target.token not in merges else 0
                 merges.setdefault(target.token, []).append(job.token)
                 if size >= STEP_BYTES:
                     break
@@ -366,6 +434,7 @@ class LeaderState:
                 # With a new token, no run that began before these calls can end the job.
                 self._backlog.rename(target, new_token())
                 self._end(token)
+                self._keep_order(target)
                 self._line_up(target.token)
                 self._publish(target, [token, *calls][:MAX_REPLACES])
 
@@ -391,13 +460,18 @@ class LeaderState:
         if target.token not in self._kept:
             self._kept[target.token] = self._backlog.load(target).headers
         self._step.dropped_headers += find_dropped(message, self._kept[target.token])
+        content = None
         if is_waiting:
-            target.message = bring_forward(target.message, message)
+            if not is_debounced(message):
+                target.message = bring_forward(target.message, message)
+            elif call.token not in self._inherited or call.place > target.called:
+                self._backlog.rewrite(target, bring_forward(self._backlog.load(target), message))
+                target.called, target.turn, content = call.place, 0, entries.enqueued(message)
             for queue in call.keys.waits_in(message.queue):
                 target.keys = target.keys.with_queue(target.message.queue, queue)
             self._line_up(target.token)
         job, called = target.message, max(call.place // 1_000_000, message.enqueued or 0)
-        merged = Merged(message.id, job.id, max(now, called), job.due, job.priority, job.expires)
+        merged = Merged(message.id, job.id, max(now, called), job.due, job.priority, job.expires, content)
         self._step.records.append((merged, message.properties.get("reply_to")))
         if message.id == job.id:  # the ledger ignores outcomes from before the newest enqueue of an id
             target.message = replace(job, enqueued=message.enqueued)
@@ -415,6 +489,7 @@ class LeaderState:
             if call.is_call and call.place > job.place:
                 call.is_admitted = False
                 self._waitlist.remove(call.token)
+                self._orders.leave(call.token)
                 self._arrivals.appendleft(call)
 
     def _line_up(self, token: str) -> None:
@@ -482,17 +557,21 @@ class LeaderState:
         return bool(self._stale)
 
     def _publish(self, job: GatedJob, replaces: list[str]) -> None:
-        stamp = Stamp(job.token, job.message.queue, job.place, replaces=replaces)
+        stamp = Stamp(
+            job.token, job.message.queue, job.place, replaces=replaces, position=job.position, called=job.called
+        )
         self._step.copies.append((self._backlog.load(job), stamp))
         self._acknowledge(job)
         self._backlog.touch(job, self._ticks)
         if self._backlog.is_crowded and job.token not in self.registry.holders:  # an unread job will take its place
             self._waitlist.remove(job.token)
+            self._orders.leave(job.token)
             self._backlog.remove(job)
 
     def _end(self, token: str) -> None:
         _remember(self._ended, token, None, _MAX_ENDED)
         self._waitlist.remove(token)
+        self._orders.leave(token)
         if (job := self._backlog.jobs.get(token)) is not None:
             self._acknowledge(job)
             self._backlog.remove(job)

@@ -17,7 +17,7 @@ from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
-from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet
+from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
 from dibs.brokers.rabbitmq.queues.flow_log import log_batch
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import AccessRefused, BrokerError, LedgerUnavailable, UsageError
@@ -64,7 +64,7 @@ class RabbitGate:
 
     def report(self) -> GateReport:
         """Ask the owner what runs and what waits. See `Gate.report`."""
-        report = make_report((), {}, self.overrides())
+        report = make_report((), {}, self.overrides(), rates=self.context.control.rates)
         if not self._is_in_use():
             return report
         answer = self.ask("report")
@@ -78,7 +78,7 @@ class RabbitGate:
         """Ask the owner why a job waits. See `Gate.blockers`."""
         self._read_control()
         answer = self.ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
-        return [] if answer is None else answer.blockers
+        return [] if answer is None else answer.blockers + answer.turns
 
     def overrides(self) -> dict[str, int]:
         """Return the limits that are set in the control stream. See `Gate.overrides`."""
@@ -87,11 +87,16 @@ class RabbitGate:
 
     def override(self, name: str, running: int | None) -> None:
         """Store a limit in the control stream. See `Gate.override`."""
-        self._write_control([LimitSet(name, running)], f"setting the limit {name!r}")
+        self._set(LimitSet(name, running), lambda: self.context.control.limits.get(name) == running)
+
+    def rate_overrides(self) -> dict[str, float]:
+        """Return the rates that are set in the control stream. See `Gate.rate_overrides`."""
         self._read_control()
-        deadline = time.monotonic() + _ECHO_TIMEOUT
-        while self.context.control.limits.get(name) != running and time.monotonic() < deadline:
-            time.sleep(_ECHO_INTERVAL)
+        return dict(self.context.control.rates)
+
+    def override_rate(self, name: str, rate: float | None) -> None:
+        """Store a rate in the control stream. See `Gate.override_rate`."""
+        self._set(RateSet(name, rate), lambda: self.context.control.rates.get(name) == rate)
 
     def ready_counts(self) -> dict[str, int] | None:
         """Return the number of due gated jobs by queue, or None if no owner answers."""
@@ -185,6 +190,13 @@ class RabbitGate:
             rpc_client, self._rpc_client = self._rpc_client, None
         if rpc_client is not None:
             rpc_client.close()
+
+    def _set(self, entry: LimitSet | RateSet, is_read: Callable[[], bool]) -> None:
+        self._write_control([entry], f"setting the limit {entry.name!r}")
+        self._read_control()
+        deadline = time.monotonic() + _ECHO_TIMEOUT
+        while not is_read() and time.monotonic() < deadline:
+            time.sleep(_ECHO_INTERVAL)
 
     def _cancel_members(self, messages: Sequence[Message]) -> None:
         if messages:

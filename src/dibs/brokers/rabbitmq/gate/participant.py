@@ -28,6 +28,7 @@ from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
 from dibs.brokers.rabbitmq.queues.outcomes import OutcomeWriter
 from dibs.brokers.rabbitmq.queues.republisher import Republisher
 from dibs.errors import DibsError
+from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
 
 #: Seconds for which `Order.has_more` stays valid. A live owner repeats it at every tick.
@@ -65,9 +66,13 @@ class Participant:
         self.link = Candidate(context.address, "gate-worker", self.reporter.serve)
         self.link.post(health.watch, self.link)
 
-    def declare_limits(self, limits: Mapping[str, int]) -> None:
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Report these limits from now on."""
-        self._declared = Offer(limits=dict(limits), declared=time.time_ns())
+        self._declared = Offer(
+            limits={name: running_of(declared) for name, declared in limits.items()},
+            terms={name: declared for name, declared in limits.items() if isinstance(declared, Terms)},
+            declared=time.time_ns(),
+        )
         self.link.post(self.reporter.report_soon)
 
     @property
@@ -159,7 +164,13 @@ class Participant:
     ) -> None:
         """Finish `done`, publish the replacements in `records`, and requeue `released`."""
         for receipt, record in records:
-            receipt.replacement = replace(record, retried=_token(receipt))
+            gated = self._receipts[token := _token(receipt)]
+            receipt.replacement = replace(record, retried=token, position=gated.position)
+            if gated.drops_limit:
+                self._worker_state.drop_limit(token)
+            if gated.pause:  # other workers must stop at once, not when the outcome is stored
+                self._worker_state.pause(token, gated.pause, now_ms())
+                self.reporter.report_now()
         over = [*done, *(receipt for receipt, _ in records)]
         for receipt in over:
             receipt.is_over = True
@@ -196,7 +207,7 @@ class Participant:
         message = job.message
         if job.hold.keys is None:  # it has expired by the owner's clock, and must not run without its keys
             message = replace(message, expires=min(message.expires or 0, now_ms() - 1))
-        receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token))
+        receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token), job.position)
         return Delivery(message=message, receipt=receipt, returns=message.returns)
 
     def _check_pickup(self, arrival: float) -> None:
@@ -239,7 +250,8 @@ class Participant:
             elif receipt.entry is not None:
                 unrecorded.append(receipt)
             else:
-                self._worker_state.end(self._forget(receipt))
+                gated = self._receipts[_token(receipt)]
+                self._worker_state.end(self._forget(receipt), keeps_place=gated.is_retried and gated.position > 0)
         if unrecorded:
             self._outcomes.add(unrecorded)
         if ends:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
 from dibs.brokers.contract import PurgeState
 from dibs.brokers.flows.contract import FlowSummary, Links
 from dibs.brokers.gate import Blocker, GateReport
+from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Envelope
 from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.model.keys import Keys
+from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
 
 #: Seconds between reports, and between orders, while nothing happens.
@@ -55,6 +56,16 @@ class Offer(_Fields, frozen=True):
     takes: PurgeState | None = None
     #: It records the ends of jobs in the log of flows. Others, such as moves and older versions, get no such job.
     flows: bool = False
+    #: The limits that have more than their number in `limits`.
+    terms: dict[str, Terms] = {}
+
+
+class KeyPause(NamedTuple):
+    """A job's outcome pauses its limit's key. Times are in ms, by the worker's clock."""
+
+    key: str
+    at: int
+    duration: int
 
 
 class Report(_Fields, frozen=True, tag="report"):
@@ -73,6 +84,12 @@ class Report(_Fields, frozen=True, tag="report"):
     declined: list[str] = []
     #: The tokens that it has held since an earlier connection.
     lost: list[str] = []
+    #: The ordered jobs in `ended` whose retries are stored, each with its `Keys.limit_key`.
+    retried: dict[str, str] = {}
+    #: Repeated like `ended`.
+    pauses: list[KeyPause] = []
+    #: The keys that its jobs gave up because their limits are outdated. Repeated like `ended`.
+    outdated: list[str] = []
 
 
 class Gone(_Fields, frozen=True, tag="gone"):
@@ -102,6 +119,8 @@ class Assignment(_Fields, frozen=True):
     token: str
     hold: Hold
     message: Message
+    #: Of an ordered job: the `Stamp.position` of its retry.
+    position: int = 0
 
 
 class Order(_Fields, frozen=True, tag="order"):
@@ -138,6 +157,8 @@ class Answer(_Fields, frozen=True, tag="answer"):
     blockers: list[Blocker] = []
     links: Links | None = None
     summary: FlowSummary | None = None
+    #: The blockers of the kind "fair", which version 0.2.0 cannot decode.
+    turns: list[Blocker] = []
 
 
 class LogPart(_Fields, frozen=True, tag="part"):
@@ -156,7 +177,19 @@ class Returns(_Fields, frozen=True, tag="returns"):
     counts: dict[str, int]
 
 
-Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | LogPart | Returns
+class Paces(_Fields, frozen=True, tag="paces"):
+    """In the log of flows: pauses and starts. The last message that names a key or a limit counts."""
+
+    owner: str
+    #: By `Keys.limit_key`.
+    keys: dict[str, Pace]
+    #: The limits whose starts are too frequent to be stored, by name.
+    fast: dict[str, Terms]
+
+
+#: What an owner stores in the log of flows.
+Logged = LogPart | Returns | Paces
+Signal = Report | Gone | Marker | CancelNotice | Order | Question | Answer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)
 
 
@@ -179,7 +212,7 @@ def to_jobs(signal: Marker | CancelNotice, names: Names) -> Envelope:
     return Envelope(names.exchange, names.gate_jobs, _header(), msgspec.msgpack.encode(signal))
 
 
-def to_flows(signal: Marker | LogPart | Returns, names: Names) -> Envelope:
+def to_flows(signal: Marker | Logged, names: Names) -> Envelope:
     """Address a message to the log of flows."""
     return to_log(msgspec.msgpack.encode(signal), names, kind=OWNER_KIND)
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.amqp.connection import resolve
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.ledger.entries import Entry, Merged
 from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
 from dibs.brokers.rabbitmq.queues.producer import Producer
@@ -43,7 +45,9 @@ class Recorder:
         awaited: dict[str, list[Entry]] = {}
         for entry, reply_to in records:
             if queue := producer.topology.names.reply_queue(reply_to):
-                awaited.setdefault(queue, []).append(entry)
+                awaited.setdefault(queue, []).append(
+                    replace(entry, call=None) if isinstance(entry, Merged) else entry
+                )
         notifications = [Notification(queue, entries.encode(found)) for queue, found in awaited.items()]
         confirm: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         body = entries.encode(entry for entry, _ in records)

@@ -10,6 +10,7 @@ from collections import deque
 from dibs.brokers.rabbitmq.gate.backlog import flow_lane
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Order, Report
 from dibs.brokers.waitlist import Waitlist
+from dibs.model.keys import Declared
 
 #: Ticks without a report after which a worker gets no more jobs. It may be frozen.
 _QUIET = 3
@@ -66,8 +67,8 @@ class WorkerRegistry:
         self.holders: dict[str, list[Peer]] = {}
         #: The held token of each unique key.
         self._unique: dict[str, str] = {}
-        #: Each limit's value, from the worker that declared it last. The dict is replaced, never mutated.
-        self.declared_limits: dict[str, int] = {}
+        #: Each limit's terms, from the worker that declared it last. The dict is replaced, never mutated.
+        self.declared_limits: dict[str, Declared] = {}
         #: 0 until the roll call begins.
         self.term = 0
         self._count = 1
@@ -149,7 +150,9 @@ class WorkerRegistry:
 
     def _collect_limits(self) -> None:
         offers = sorted((peer.report.offer for peer in self.peers.values()), key=lambda offer: offer.declared)
-        self.declared_limits = {name: number for offer in offers for name, number in offer.limits.items()}
+        self.declared_limits = {
+            name: offer.terms.get(name, number) for offer in offers for name, number in offer.limits.items()
+        }
 
     def _hold(self, peer: Peer, token: str, hold: Hold) -> None:
         peer.holds[token] = hold

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Number, Offer, Order, Report
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Number, Offer, Order, Report
 
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
@@ -24,6 +24,10 @@ class WorkerState:
         self.ended: set[str] = set()
         #: The last report offered no room, only because no further job would fit into a report.
         self.is_full = False
+        #: As in `Report`, until a report with them is confirmed.
+        self._retried: dict[str, str] = {}
+        self._pauses: set[KeyPause] = set()
+        self._outdated: set[str] = set()
         self._serial = 0
         self._declined: list[str] = []
         self._lost: set[str] = set()
@@ -50,8 +54,20 @@ class WorkerState:
         self.holds[token] = replace(hold, is_over=True)
         return True
 
-    def end(self, token: str) -> None:
-        """End a job. Its outcome must be confirmed by now."""
+    def pause(self, token: str, duration: int, now: int) -> None:
+        """Pause the limit's key of a job for `duration` ms."""
+        if key := self._limit_key(token):
+            self._pauses.add(KeyPause(key, now, duration))
+
+    def drop_limit(self, token: str) -> None:
+        """Record that a job has not used its start, because its limit is outdated."""
+        if key := self._limit_key(token):
+            self._outdated.add(key)
+
+    def end(self, token: str, *, keeps_place: bool = False) -> None:
+        """End a job. Its outcome must be confirmed by now. `keeps_place` marks the retry of an ordered job."""
+        if keeps_place:
+            self._retried[token] = self._limit_key(token)
         self.give_back(token)
         self.ended.add(token)
 
@@ -69,9 +85,18 @@ class WorkerState:
         """Return the next report."""
         self._serial += 1
         declined, self._declined = self._declined, []
-        holds = dict(self.holds)
         report = Report(
-            self.inbox, self._serial, self.seen, offer, holds, list(self.ended), declined, list(self._lost)
+            self.inbox,
+            self._serial,
+            self.seen,
+            offer,
+            holds=dict(self.holds),
+            ended=list(self.ended),
+            declined=declined,
+            lost=list(self._lost),
+            retried=dict(self._retried),
+            pauses=list(self._pauses),
+            outdated=list(self._outdated),
         )
         room = offer.room if offer.takes else min(offer.room, _count_fitting(report))
         self.is_full = room == 0 < offer.room
@@ -80,6 +105,14 @@ class WorkerState:
     def confirm(self, report: Report) -> None:
         """Record that the server has stored a report."""
         self.ended.difference_update(report.ended)
+        self._pauses.difference_update(report.pauses)
+        self._outdated.difference_update(report.outdated)
+        for token in report.retried:
+            self._retried.pop(token, None)
+
+    def _limit_key(self, token: str) -> str:
+        keys = self.holds[token].keys
+        return "" if keys is None else keys.limit_key
 
 
 def _count_fitting(report: Report) -> int:

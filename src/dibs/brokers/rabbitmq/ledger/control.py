@@ -17,7 +17,7 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, RateSet, Replayed
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
@@ -133,8 +133,9 @@ class ControlState:
         self.paused: frozenset[str] = frozenset()
         #: The time of the last cancel request for each job id.
         self.cancels: dict[str, int] = {}
-        #: The numbers that were set by hand, by the limit's name. A change replaces the dictionary.
+        #: The numbers and rates that were set by hand, by the limit's name. A change replaces the dictionary.
         self.limits: dict[str, int] = {}
+        self.rates: dict[str, float] = {}
         self.features: set[str] = set()
         self._on_use: dict[str, Callable[[], object]] = {}
 
@@ -228,7 +229,7 @@ class ControlState:
         if end < self._next:  # it was deleted meanwhile, and is another one
             self._next = 0
         if not self._next:
-            self.paused, self.cancels, self.limits = frozenset(), {}, {}
+            self.paused, self.cancels, self.limits, self.rates = frozenset(), {}, {}, {}
         reader = await StreamReader.open(connection, stream, start=self._next or "first", on_batch=self._take)
         try:
             while self._next < end:  # however long it takes: by half of it, jobs would run that were cancelled
@@ -293,6 +294,9 @@ class ControlState:
                     case LimitSet(name=name, running=running):
                         limits = {**self.limits, name: running}
                         self.limits = {each: number for each, number in limits.items() if number and number > 0}
+                    case RateSet(name=name, rate=rate):
+                        rates = {**self.rates, name: rate}
+                        self.rates = {each: number for each, number in rates.items() if number and number > 0}
                     case Pause(queue=queue, is_paused=True):
                         self.paused |= {queue}
                     case Pause(queue=queue):

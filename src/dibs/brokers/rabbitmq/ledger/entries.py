@@ -199,6 +199,8 @@ class Merged(msgspec.Struct, frozen=True, tag=30, array_like=True):
     due: int | None
     priority: int
     expires: int | None
+    #: A debounced call, whose arguments and headers the job now has.
+    call: Enqueued | None = None
 
 
 class LimitSet(msgspec.Struct, frozen=True, tag=31, array_like=True):
@@ -206,6 +208,13 @@ class LimitSet(msgspec.Struct, frozen=True, tag=31, array_like=True):
 
     name: str
     running: int | None
+
+
+class RateSet(msgspec.Struct, frozen=True, tag=34, array_like=True):
+    """In `dibs.control`: a limit's rate was set by hand, or reset to None. The last entry counts."""
+
+    name: str
+    rate: float | None
 
 
 class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
@@ -251,6 +260,7 @@ Entry = (
     | Interrupted
     | Merged
     | LimitSet
+    | RateSet
     | InUse
     | Awaiting
     | FanOut

@@ -12,7 +12,17 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Ended, Enqueued, Entry, Moved, Noted, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import (
+    Cancel,
+    Dropped,
+    Ended,
+    Enqueued,
+    Entry,
+    Merged,
+    Moved,
+    Noted,
+    Replayed,
+)
 from dibs.ledger.snapshot import WorkerInfo
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -68,6 +78,9 @@ def _shrink(entry: Entry, limit: int) -> list[Entry]:
             return [replace(entry, error=error[-_ERROR_END:])]
         case Enqueued(body=bytes(body)):
             return [replace(entry, body=None, note=_note("body", len(body), limit))]
+        case Merged(call=Enqueued() as call):
+            smaller = _shrink(call, limit)
+            return [replace(entry, call=smaller[0] if smaller else None)]
         case _:
             return []
 

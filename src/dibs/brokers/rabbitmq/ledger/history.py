@@ -296,6 +296,10 @@ class JobHistory:
     def _apply_merge(self, merge: Merged) -> None:
         if merge.at >= (self.enqueued or 0):
             self.priority, self.expires = merge.priority, merge.expires
+            if (call := merge.call) is not None:
+                self.body, self.headers = call.body or b"", call.headers
+                if self.state != DONE:  # the note of a done job is about its result
+                    self.note = call.note
             if merge.at >= max(self.replayed, self.retry.at if self.retry else 0):
                 self.due = merge.due
 

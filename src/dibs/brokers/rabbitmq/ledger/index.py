@@ -36,6 +36,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Noted,
     Pause,
     Purged,
+    RateSet,
     Replayed,
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
@@ -263,7 +264,7 @@ class Index:
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause() | LimitSet() | InUse():
+                case Cancel() | Pause() | LimitSet() | RateSet() | InUse():
                     pass  # belongs into the other stream
                 case Moved():
                     pass  # each of them has told that it was handed over

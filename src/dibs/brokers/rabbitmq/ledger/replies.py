@@ -375,5 +375,5 @@ def _ending_of(entry: Ended) -> Ending:
 
 def _bytes_of(entry: Ended | Merged) -> int:
     if isinstance(entry, Merged):
-        return 500
+        return 500 if entry.call is None else 500 + len(entry.call.body or b"")
     return 500 + len(entry.result or b"") + len(entry.error or "") + sum(map(len, entry.log))

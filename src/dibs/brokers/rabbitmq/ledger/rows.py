@@ -84,6 +84,7 @@ def to_beside(job: JobHistory, *, is_gone: bool) -> bytes:
         if job.state in {DONE, CANCELLED}:  # for good, so only its times are of use
             job.body, job.result, job.error, job.death_error = b"", None, None, None
             job.headers = job.awaiting = None
+            job.merge = job.merge and msgspec.structs.replace(job.merge, call=None)
             columns = to_columns(job, 2**62)
     return _ENCODER.encode(
         ExtraFields(

@@ -169,21 +169,23 @@ def batch_of(
     reply_to: str | None = None,
     is_call: bool = False,
     retried: str | None = None,
+    position: int = 0,
 ) -> PublishBatch:
     """Address messages to their queues, through the delay levels if they are due later.
 
     `reply_to` is the queue on which this process receives outcomes. A unique or limited job goes to the gate;
-    `is_call` and `retried` are for its stamp.
+    `is_call`, `retried` and `position` are for its stamp.
 
     Raises:
         BadOption: a delay is too long.
     """
     nonce = _new_nonce()
     addresses = {queue: names.route(queue, 0) for queue in {message.queue for message in messages}}
-    envelopes, later = [], {}
+    envelopes, later, place = [], {}, 0
     for index, message in enumerate(messages):
         if message.headers and read_keys(message.headers) is not None:
-            stamp = new_stamp(message.queue, is_call=is_call, retried=retried)
+            stamp = new_stamp(message.queue, is_call=is_call, retried=retried, position=position, after=place)
+            place = stamp.place
             envelopes.append(address_to_gate(message, stamp, names, f"{nonce}-{index}", reply_to))
             addresses[GATE] = names.exchange, names.gate_jobs
             continue

@@ -10,13 +10,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from dibs.brokers.flows import records
 from dibs.brokers.flows.records import Record
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
 from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance, ledger_records
 from dibs.brokers.rabbitmq.queues.flow_log import to_log
-from dibs.brokers.rabbitmq.queues.held import HeldMessage, Replacement, replacement_of
+from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement, replacement_of
+from dibs.brokers.rabbitmq.queues.stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import MessageTooLarge
 from dibs.model.flows import death_detail, membership_of
@@ -63,6 +66,8 @@ def prepare(
             return _bury(hold, message, outcome, worker)
         case RetryIn():
             job = advance(replacement_of(message, outcome, worker).message, behind + 1)
+            if isinstance(hold, GatedReceipt) and hold.position:
+                job = replace(job, headers={**job.headers, POSITION: hold.position})
             (record,) = records.enqueued([job], now, with_calls=True)
         case FannedOut():
             job, children = advance(outcome.message, behind), outcome.children

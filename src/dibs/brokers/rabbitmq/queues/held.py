@@ -44,8 +44,9 @@ class Replacement(msgspec.Struct, frozen=True):
     is_optional: bool = False
     #: The ledger records it as a new job.
     is_new_job: bool = False
-    #: For the retry of a gated job: the token that it replaces.
+    #: For the retry of a gated job: the token that it replaces, and its `Stamp.position`.
     retried: str | None = None
+    position: int = 0
     #: It records the end of a flow's member, so it may share a message with other ends.
     is_end: bool = False
     #: Returns what to publish instead if the server refuses its size.
@@ -54,7 +55,7 @@ class Replacement(msgspec.Struct, frozen=True):
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes it."""
         if self.death is None:
-            batch = batch_of([self.message], names, retried=self.retried)
+            batch = batch_of([self.message], names, retried=self.retried, position=self.position)
             if self.is_new_job:
                 batch.records = enqueued_by([self.message])
             return batch
@@ -123,11 +124,15 @@ class HeldMessage:
 class GatedReceipt(HeldMessage):
     """The receipt of a gated job. It has no session, because the owner holds the message."""
 
-    __slots__ = ("is_forgotten",)
+    __slots__ = ("drops_limit", "is_forgotten", "is_retried", "pause", "position")
     is_gated = True
 
-    def __init__(self, key: Key | None) -> None:
+    def __init__(self, key: Key | None, position: int = 0) -> None:
         super().__init__(key)
+        #: See `Assignment.position`.
+        self.position = position
+        #: Whether its outcome is a retry. The other two are `pacing.drops_limit` and `pause_of` of the outcome.
+        self.is_retried, self.drops_limit, self.pause = False, False, 0
         #: The worker's reports no longer hold it.
         self.is_forgotten = False
 

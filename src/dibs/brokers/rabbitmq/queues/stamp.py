@@ -14,6 +14,8 @@ from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message
 
+#: In the log of flows, the header with the `Stamp.position` of a member's retry.
+POSITION = "dibs-position"
 _TOKEN_BYTES = 12
 
 
@@ -30,6 +32,10 @@ class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     is_call: bool = False
     #: The tokens that end when this message is read.
     replaces: list[str] = []
+    #: Its position in the order of its key, in ns since 1970; 0 if that is `place`.
+    position: int = 0
+    #: The `place` of the last debounced call that was merged into it.
+    called: int = 0
 
 
 def new_token() -> str:
@@ -37,12 +43,18 @@ def new_token() -> str:
     return os.urandom(_TOKEN_BYTES).hex()
 
 
-def new_stamp(queue: str, *, is_call: bool = False, retried: str | None = None) -> Stamp:
-    """Stamp a job. All retries of the token `retried` get one token, so a job that ran twice does not multiply."""
+def new_stamp(
+    queue: str, *, is_call: bool = False, retried: str | None = None, position: int = 0, after: int = 0
+) -> Stamp:
+    """Stamp a job with a place above `after`.
+
+    All retries of the token `retried` get one token, so a job that ran twice does not multiply.
+    """
+    place = max(time.time_ns(), after + 1)
     if retried is None:
-        return Stamp(new_token(), queue, time.time_ns(), is_call)
+        return Stamp(new_token(), queue, place, is_call)
     token = hashlib.blake2b(retried.encode(), digest_size=_TOKEN_BYTES).hexdigest()
-    return Stamp(token, queue, time.time_ns(), replaces=[retried])
+    return Stamp(token, queue, place, replaces=[retried], position=position)
 
 
 def read_stamp(header: Any) -> Stamp | None:

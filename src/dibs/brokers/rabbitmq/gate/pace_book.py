@@ -1,0 +1,206 @@
+"""The owner's record of starts and pauses, and the part of it that the next owner finds in the log of flows.
+
+Pauses and slow starts are stored before any order that follows them. Of a fast limit, the log only says that it is in
+use, and the next owner treats each of its keys as just used up. It needs no connection and no clock.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
+
+from dibs.brokers import pacing
+from dibs.brokers.pacing import Pace
+from dibs.brokers.rabbitmq.gate.protocol import KeyPause, Paces
+from dibs.model.keys import Keys, Terms
+
+_log = logging.getLogger("dibs.rabbitmq")
+
+#: Starts that are more than this many µs apart are slow.
+_SLOW_US = 5_000_000
+#: Milliseconds after which a key is asked again while the log is being read, and between searches for idle keys.
+_RETRY, _SWEEP_INTERVAL = 1000, 60_000
+#: Idle keys are also searched whenever the number of keys has doubled, from this number on.
+_SWEEP_KEYS = 1000
+#: The keys or limits in one message. Even the longest fit a server that allows messages of 512 KiB.
+_PAGE = 400
+_IDLE = Pace(0)
+
+
+class PaceBook:
+    """One term. No limited job starts before `advance` has been told that the log is read or unavailable."""
+
+    def __init__(self, owner: str) -> None:
+        self._owner = owner
+        #: By `Keys.limit_key`.
+        self._paces: dict[str, Pace] = {}
+        #: The keys that belong in the log, and the fast limits that the log names.
+        self._durable: set[str] = set()
+        self._fast: dict[str, Terms] = {}
+        #: The pace of any other key of a former owner's fast limit, by the limit's name.
+        self._assumed: dict[str, Pace] = {}
+        #: What former owners have stored, until the log is read, and the changes that are not stored yet.
+        self._inherited: Paces | None = Paces(owner, {}, {})
+        self._unlogged = Paces(owner, {}, {})
+        self._pauses: list[KeyPause] = []
+        #: The key of each start that a worker may still decline, with its pace before and after. By token.
+        self._starts: dict[str, tuple[str, Pace | None, Pace]] = {}
+        self._opened_at: int | None = None
+        self._swept_at = self._swept_keys = 0
+        self._has_warned = False
+
+    def __len__(self) -> int:
+        """Return the number of keys in memory."""
+        return len(self._paces)
+
+    @property
+    def has_unapplied_pauses(self) -> bool:
+        """Whether some pause exists only in a worker's report."""
+        return bool(self._pauses)
+
+    def on_log(self, record: Paces) -> None:
+        """Handle a message from the log."""
+        if self._inherited is not None and record.owner != self._owner:
+            self._inherited.keys.update(record.keys)
+            self._inherited.fast.update(record.fast)
+
+    def add_pauses(self, pauses: Iterable[KeyPause]) -> None:
+        """Pause keys at the next `advance`. A repeated pause changes nothing."""
+        self._pauses += pauses
+
+    def advance(self, now: int, *, is_log_read: bool, is_log_expected: bool) -> bool:
+        """Apply the log and the pauses, and forget idle keys. Return whether all keys must be reconsidered."""
+        if is_log_expected and not is_log_read and self._opened_at is None:
+            return False
+        if is_opening := self._opened_at is None:
+            self._opened_at = now
+        if is_log_read and self._inherited is not None:
+            self._inherit(self._inherited, now)
+            self._inherited, is_opening = None, True
+        while self._pauses:
+            key, at, duration = self._pauses.pop()
+            if (left := min(duration, at + duration - now)) > 0:
+                before = self._paces.get(key) or self._assumed.get(_limit_of(key))
+                self._set(key, pacing.after_pause(before, left, now), is_durable=True)
+        if len(self._paces) > 2 * self._swept_keys + _SWEEP_KEYS or abs(now - self._swept_at) > _SWEEP_INTERVAL:
+            self._sweep(now)
+        return is_opening
+
+    def opens_at(self, keys: Keys, terms: Terms, now: int) -> int:
+        """Return when the key of a limited job may start its next job."""
+        if self._opened_at is None:
+            return now + _RETRY
+        pace = self.find(keys, terms)
+        return now if pace is None else pacing.opens_at(pace, terms, now)
+
+    def find(self, keys: Keys, terms: Terms) -> Pace | None:
+        """Return the pace of a limited job's key."""
+        if (pace := self._paces.get(keys.limit_key)) is not None or not terms.rate:
+            return pace
+        if self._inherited is not None and self._opened_at is not None and not _is_slow(terms):
+            return pacing.used_up(terms, self._opened_at)  # without the log, any fast limit may have been in use
+        return self._assumed.get(keys.limit)
+
+    def find_paused(self, now: int) -> dict[str, Pace]:
+        """Return the paces of the paused keys."""
+        return {key: pace for key, pace in self._paces.items() if pace.paused_until > now}
+
+    def start(self, token: str, keys: Keys, terms: Terms, now: int) -> None:
+        """Count the start of a job whose limit has a rate."""
+        key, after = keys.limit_key, pacing.after_start(self.find(keys, terms), terms, now)
+        if after is not None:
+            self._starts[token] = key, self._paces.get(key), after
+            self._set(key, after, is_durable=_is_slow(terms))
+            if not _is_slow(terms) and self._fast.get(keys.limit) != terms:
+                self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
+
+    def take_back(self, tokens: Iterable[str]) -> None:
+        """Undo the starts of declined jobs, as far as no later start or pause of their keys remains."""
+        starts = [self._starts.pop(token) for token in tokens if token in self._starts]
+        for key, before, after in sorted(starts, key=lambda start: -start[2].free_at_us):
+            if self._paces.get(key) is after:
+                if key in self._durable:
+                    self._unlogged.keys[key] = before or _IDLE
+                if before is None:
+                    del self._paces[key]
+                else:
+                    self._paces[key] = before
+
+    def forget_key(self, key: str) -> None:
+        """Open a key whose limit is outdated. See `pacing.drops_limit`."""
+        if self._paces.pop(key, None) is not None and key in self._durable:
+            self._unlogged.keys[key] = _IDLE
+
+    def forget_starts(self, tokens: Iterable[str]) -> None:
+        """Record that no worker holds these jobs any longer."""
+        for token in tokens:
+            self._starts.pop(token, None)
+
+    def take_unlogged(self) -> list[Paces]:
+        """Return the changes that must be confirmed before the next order."""
+        if not (self._unlogged.keys or self._unlogged.fast):
+            return []
+        unlogged, self._unlogged = self._unlogged, Paces(self._owner, {}, {})
+        return list(self._split(unlogged.keys, unlogged.fast))
+
+    def dump(self, now: int) -> Iterator[Paces]:
+        """Return the messages that replace all earlier ones."""
+        if self._inherited is not None:
+            return self._split(dict(self._inherited.keys), dict(self._inherited.fast))
+        self._sweep(now)
+        in_use = {*map(_limit_of, self._paces), *self._assumed}
+        self._fast = {name: terms for name, terms in self._fast.items() if name in in_use}
+        return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast))
+
+    def _inherit(self, stored: Paces, now: int) -> None:
+        self._assumed = {name: pacing.used_up(terms, now) for name, terms in stored.fast.items()}
+        self._fast = stored.fast | self._fast
+        for key, pace in stored.keys.items():
+            if not pacing.is_idle(pace, now):
+                known = [pace, *filter(None, (self._paces.get(key), self._assumed.get(_limit_of(key))))]
+                self._durable.add(key)
+                self._paces[key] = Pace(
+                    max(each.noted_at for each in known),
+                    max(each.free_at_us for each in known),
+                    max(each.paused_until for each in known),
+                )
+
+    def _set(self, key: str, pace: Pace, *, is_durable: bool) -> None:
+        self._paces[key] = pace
+        if is_durable:
+            self._durable.add(key)
+            self._unlogged.keys[key] = pace
+            if self._inherited is not None and not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "Pauses and slow rates will be forgotten when this worker stops, because it cannot open "
+                    "dibs.gate.flows. Run a worker once without declare=False. limit=%r",
+                    _limit_of(key),
+                )
+
+    def _sweep(self, now: int) -> None:
+        self._paces, self._assumed = _without_idle(self._paces, now), _without_idle(self._assumed, now)
+        self._durable = {key for key in self._durable if key in self._paces}
+        if self._inherited is not None:  # nothing takes them
+            self._unlogged = Paces(self._owner, _without_idle(self._unlogged.keys, now), self._unlogged.fast)
+        self._swept_at, self._swept_keys = now, len(self._paces)
+
+    def _split(self, keys: Mapping[str, Pace], fast: Mapping[str, Terms]) -> Iterator[Paces]:
+        paces, limits = iter(keys.items()), iter(fast.items())
+        while page := dict(islice(paces, _PAGE)):
+            yield Paces(self._owner, page, {})
+        while names := dict(islice(limits, _PAGE)):
+            yield Paces(self._owner, {}, names)
+
+
+def _is_slow(terms: Terms) -> bool:
+    return pacing.interval_us(terms) > _SLOW_US
+
+
+def _limit_of(key: str) -> str:
+    return key.rpartition(":")[0]
+
+
+def _without_idle(paces: Mapping[str, Pace], now: int) -> dict[str, Pace]:
+    return {key: pace for key, pace in paces.items() if not pacing.is_idle(pace, now)}
