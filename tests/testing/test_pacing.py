@@ -140,3 +140,18 @@ def test_an_eager_wait_behind_a_delayed_job_says_so(sandbox, declare):
 
     with pytest.raises(ResultPending, match=f"waits for the delayed job {first.id}"):
         work.enqueue("b").result()
+
+
+def test_a_job_that_waits_for_one_result_does_not_use_up_the_starts_of_others(sandbox, app, declare, starts):
+    work = declare(limit=Limit("api", rate=1, per=60, burst=3))
+
+    @app.task(name="gather", retries=0)
+    def gather():
+        jobs = [work.enqueue(text) for text in "abcd"]
+        return [job.result() for job in jobs[:3]]
+
+    sandbox.eager = True
+
+    assert gather.enqueue().result() == list("abc")
+    sandbox.advance(100)
+    assert starts == [(0, "a"), (0, "b"), (0, "c"), (60, "d")]

@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from dibs.brokers.memory.engine import MemoryEngine
 from dibs.brokers.memory.session import MemoryWorkerSession, OrderedJobTable
+from dibs.brokers.pacing import interval_us
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import CLAIMED, QueueHead
 from dibs.brokers.tables.connection import Connection
@@ -47,7 +50,20 @@ class AwaitingConsumer(SqlConsumer):
             startable = sorted(super().receive(_ALL), key=lambda delivery: _distance(delivery.message, job))
             if others := startable[limit:]:
                 self.settle([(delivery, Released()) for delivery in others])
+                self._return_starts(others)
             return startable[:limit]
+
+    def _return_starts(self, released: Sequence[Delivery]) -> None:
+        """Give a rate back the starts of jobs that were taken only to find the awaited one."""
+        rated = [keys for each in released if (keys := read_keys(each.message.headers)) and keys.rate]
+        table, connection = self._table.gate.paces, self._session.connection
+        with self._session.write():
+            paces = table.read(connection, {keys.limit_key for keys in rated})
+            for keys in rated:
+                if (pace := paces.get(keys.limit_key)) is not None:
+                    paces[keys.limit_key] = replace(pace, free_at_us=pace.free_at_us - interval_us(keys.own_terms))
+            table.forget(connection, paces)  # ends the timers of their lines
+            table.store(connection, paces)
 
 
 def _distance(message: Message, awaited: Message) -> int:
