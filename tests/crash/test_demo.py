@@ -7,11 +7,14 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
-from dibs.tools.demo.tasks import NAMESPACE, QUEUE
+from dibs.tools.demo.scenario import FIRST_BATCH
+from dibs.tools.demo.tasks import NAMESPACE, QUEUE, VICTIM
+from dibs.tools.harness.event_log import Evidence
 from tests.support.waiting import until
 from tests.support.worlds import World
 from tests.support.worlds_sqlite import Process
@@ -75,6 +78,23 @@ sys.stdin.read()
     ran = demo("--url", url, directory=tmp_path)
 
     assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_a_demo_that_stands_still_for_longer_than_its_victim_runs_still_kills_it(tmp_path: Path) -> None:
+    with subprocess.Popen(COMMAND, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.PIPE) as process:
+        try:
+            until(lambda: any(tmp_path.glob("*/evidence")))
+            evidence = Evidence(next(tmp_path.glob("*/evidence")))
+            until(lambda: any(event.job == VICTIM for event in evidence.news()))
+
+            process.send_signal(signal.SIGSTOP)
+            time.sleep(FIRST_BATCH[VICTIM] + 0.2)
+            process.send_signal(signal.SIGCONT)
+
+            assert any(b"in the middle of job" in line for line in process.stdout)
+        finally:
+            process.terminate()
+            process.communicate()
 
 
 def test_a_demo_that_is_ended_early_leaves_nothing_behind(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from dibs.tools.harness.event_log import environment
 from dibs.tools.harness.process import Process
 
 #: Seconds that the workers get to shut down cleanly.
-_TIMEOUT = 10.0
+_TIMEOUT = 30.0
 
 
 class Fleet:

@@ -22,7 +22,7 @@ from dibs.system.processes import is_running, open_paths
 from dibs.system.signals import HANG_UP
 from dibs.tools.demo.fleet import Fleet
 from dibs.tools.demo.history import DemoHistory, DemoRun, Kill, Sent, collect
-from dibs.tools.demo.tasks import NAMESPACE, QUEUE, app, work
+from dibs.tools.demo.tasks import NAMESPACE, QUEUE, RELEASE, VICTIM, app, work
 from dibs.tools.demo.timeline import DRAWN, PLAIN, TextTimeline
 from dibs.tools.demo.verdict import FILE_RESTART_LIMIT, SERVER_RESTART_LIMIT, FinalState, judge
 from dibs.tools.harness.event_log import Event, Evidence
@@ -30,12 +30,10 @@ from dibs.tools.harness.screen import Screen
 from dibs.tools.harness.table import table
 
 WORKERS = 3
-#: Each job's duration in seconds, by its letter. The worker that runs the last job of the first batch is killed. That
-#: job is long enough for another worker to become idle before it ends, however slow the machine is.
+#: Each job's duration in seconds, by its letter. The worker that runs the last job of the first batch is killed.
 FIRST_BATCH = dict(
     zip("ABCDEFGHIJKLM", (0.5, 0.9, 0.3, 0.7, 0.4, 0.8, 0.3, 0.6, 0.5, 0.4, 0.7, 0.3, 0.5), strict=True)
 )
-VICTIM = "N"
 FIRST_BATCH[VICTIM] = 2.0
 SECOND_BATCH = dict(zip("OPQRSTUVWX", (1.2, 0.4, 0.9, 0.3, 0.7, 0.6, 0.3, 0.5, 0.3, 0.3), strict=True))
 
@@ -44,7 +42,7 @@ _VICTIM_AGE, _IDLE_FOR = 0.4, 0.05
 #: Seconds between two reads of the event logs.
 _LOOK_EVERY = 0.01
 #: Seconds after which a step fails the demo. This is many times a step's usual duration.
-_TIMEOUT = 20.0
+_TIMEOUT = 60.0
 
 
 class Stuck(Exception):
@@ -100,6 +98,7 @@ class _Play:
         self._is_file = scheme_of(url).is_file
         self._is_database = scheme_of(url).is_database
         self._evidence = Evidence(log)
+        self._release = log.with_name(RELEASE)
         self._events: list[Event] = []
         self._fleet = fleet
         self._screen = screen
@@ -153,6 +152,7 @@ class _Play:
         )
         self._kill_one()
         self._wait(lambda now: now.again is not None, f"job {VICTIM} did not start again")
+        self._release.touch()
         again = self._now().again
         self._say(f"job {VICTIM} runs again, on worker {again.worker if again else '?'}")
         app.close()
@@ -180,8 +180,7 @@ class _Play:
         """Kill the worker in the middle of the long job, when another one is waiting for work."""
         self._wait(self._is_time_to_kill, f"job {VICTIM} did not run while another worker was idle")
         victim = _victim(self._now())
-        if victim is None:
-            raise Stuck(f"job {VICTIM} ended before its worker could be killed")
+        assert victim is not None  # it waits for its release
         self._kill = Kill(victim.worker, time.monotonic())
         self._fleet.kill(victim.worker)
         self._say(f"worker {victim.worker} killed (SIGKILL) in the middle of job {VICTIM}")
@@ -235,6 +234,7 @@ class _Play:
 
     def _clean_up(self) -> None:
         """Empty the queue. The workers are stopped first, so that they requeue the jobs that they hold."""
+        self._release.touch()
         self._fleet.stop()
         self._purge()
 

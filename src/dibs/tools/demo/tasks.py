@@ -10,6 +10,10 @@ from dibs.tools.harness.event_log import EventWriter
 #: Prefixes every name in the broker, so that the demo does not touch other applications' data.
 NAMESPACE = "dibs-demo"
 QUEUE = "jobs"
+#: The job whose worker is killed. It does not end before a file of this name exists beside the event logs' directory.
+VICTIM, RELEASE = "N", "released"
+#: Seconds between two checks for that file.
+_CHECK_INTERVAL = 0.02
 
 #: The timeout is short: a user of the demo should not wait half a minute to learn that there is no server.
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
@@ -27,4 +31,6 @@ def work(job: str, seconds: float) -> None:
     """Sleep for `seconds`."""
     EVENTS.write("start", job)
     time.sleep(seconds)
+    while job == VICTIM and not EVENTS.directory.with_name(RELEASE).exists():
+        time.sleep(_CHECK_INTERVAL)
     EVENTS.write("end", job)
