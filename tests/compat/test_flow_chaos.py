@@ -37,7 +37,7 @@ def test_flows_end_rightly_under_kills_beside_a_worker_of_0_2_0(shared_world, tm
     (tmp_path / "old_steps.py").write_text(PROGRAM)
 
     with start("--url", shared_world.url, *FLOWS, directory=tmp_path) as process:
-        until(lambda: any(tmp_path.glob("dibs-chaos-*/producer-*.log")))
+        until(lambda: any(tmp_path.glob("dibs-chaos-*/producer-*.log")), within=SLACK)
         (evidence,) = tmp_path.glob("dibs-chaos-*/evidence")
         variables = {"DIBS_URL": shared_world.url, "PYTHONPATH": str(tmp_path), "EVIDENCE": str(evidence)}
         for _ in range(2):

@@ -331,4 +331,5 @@ def test_a_pending_job_shows_its_progress_and_its_links(mill):
         (in_list,) = broker.ledger.jobs(JobSelection(statuses=frozenset(["pending"])), limit=10).jobs
         assert (in_list.id, in_list.progress) == (job.id, info.progress)
         assert listed(broker, statuses=frozenset(["delayed"])) == [members[2].id]
+        until(lambda: broker.flows.summary().pending_jobs == 1)  # RabbitMQ first elects an owner
         assert broker.flows.links(job.id).flow == broker.flows.links(members[0].id).flow == info.tags["dibs-flow"]

@@ -202,7 +202,7 @@ def test_a_request_to_stop_reaches_a_handler_and_then_ends_a_process_without_one
     script = f"""{PRELUDE}
 def stop(*_):
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    print("asked", flush=True)
+    os.write(1, b"asked")  # the signal may interrupt the print below, which is not reentrant
 signal.signal(signal.SIGTERM, stop)
 signals.accept(signal.SIGTERM)
 print("ready", flush=True)

@@ -45,6 +45,7 @@ def test_a_job_that_fans_out_is_listed_once_with_its_children(sandbox, app, doub
 
 
 def test_advance_runs_each_step_after_its_delay(sandbox, double):
+    sandbox.advance(0)  # stops the clock
     later = double.using(delay=60)
     job = later.enqueue(later.prepare(1).output)
 

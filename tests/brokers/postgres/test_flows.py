@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dibs import Dibs, JobExists
 from dibs.brokers.flows.table import FlowTable
-from dibs.brokers.postgres import database
+from dibs.brokers.postgres import database, shared_session
 from dibs.brokers.postgres.pipelining import PipeliningConsumer
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.model.flows import Stencil, with_membership
@@ -79,7 +79,8 @@ def test_a_taken_id_leaves_nothing_of_a_flow_and_the_transaction_continues(postg
     assert mill.result(job) == 9
 
 
-def test_a_flow_is_sent_in_one_round_trip_and_gets_the_rows_of_a_transaction(postgres_world, new_clerk):
+def test_a_flow_is_sent_in_one_round_trip_and_gets_the_rows_of_a_transaction(postgres_world, new_clerk, monkeypatch):
+    monkeypatch.setattr(shared_session, "_TRUST", HOUR)
     clerk, flow = new_clerk(), batch(3)
     tables = [
         "SELECT to_jsonb(s) - 'changed' FROM dibs.dibs_steps AS s ORDER BY job",

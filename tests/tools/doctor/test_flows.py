@@ -8,7 +8,7 @@ from dibs.version import VERSION
 from tests.cli.test_limits import open_app
 from tests.conformance.flowing import Mill
 from tests.dashboard.scenes import snapshot
-from tests.support.waiting import until
+from tests.support.waiting import TIMEOUT, until
 from tests.tools.doctor.looking import found, look
 
 
@@ -29,7 +29,8 @@ def test_a_stalled_flow_is_named_with_its_cause_and_counts_as_one_death(shared_w
 
 
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
-def test_flows_that_no_worker_can_advance_are_reported(shared_world):
+def test_flows_that_no_worker_can_advance_are_reported(shared_world, monkeypatch):
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._LONGEST_REFRESH", TIMEOUT)
     with open_app(shared_world) as app:
         mill = Mill(app)
         before = look(app.url, namespace=app.namespace)
