@@ -43,15 +43,21 @@ class Operator:
         while not self._stop.wait(_PAUSE):
             with suppress(BrokerError, UnknownQueue):  # the next round tries again
                 self._act()
+        with suppress(BrokerError, UnknownQueue):  # the check needs the last letters of an interrupted run too
+            self._record_letters()
+
+    def _record_letters(self) -> set[str]:
+        letters = {letter.id for letter in app.broker.dead(PLAIN, limit=_PAGE)}
+        if letters:
+            self._events.write("letter", *letters)
+        return letters
 
     def _act(self) -> None:
-        letters = {letter.id for letter in app.broker.dead(PLAIN, limit=_PAGE)}
+        letters = self._record_letters()
         for event in self._evidence.news():  # after the letters, whose runs have recorded their events by then
             if event.kind == "unwanted":
                 self._unwanted.add(event.job)
                 self._stuck.update([event.detail] if event.detail else [])
-        if letters:
-            self._events.write("letter", *letters)
         if dropped := letters & self._unwanted:
             self._events.write("drop", *dropped)
             app.broker.drop(PLAIN, Selection(ids=frozenset(dropped)))
