@@ -1,15 +1,24 @@
 """`dibs chaos --flows`: random flows end rightly while producers, workers, the owner and the server are killed."""
 
+import signal
+
+import msgspec
 import pytest
 
+from dibs.tools.chaos.account import Account
+from dibs.tools.chaos.flows import FlowCheck
+from dibs.tools.chaos.plan import Plan, orders_by_id
+from dibs.tools.harness.event_log import Evidence
 from tests.crash.node_keeper import kill_options
-from tests.crash.test_chaos import SLACK, chaos
+from tests.crash.test_chaos import SLACK, chaos, start
 from tests.support.rabbit_node import Node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(30 + SLACK + 60)
 
 #: A short run. Its first fault kills the owner, and its second an executor.
-FLOWS = ("--flows", "--seconds", "8", "--jobs", "100", "--seed", "24")
+PLAN = Plan(seed=24, jobs=100, seconds=8, has_flows=True)
+FLOWS = ("--flows", "--seconds", str(PLAN.seconds), "--jobs", str(PLAN.jobs), "--seed", str(PLAN.seed))
 FAULTS = ("started_early", "wrong_arguments", "fanned_out_twice", "unfinished")
 
 
@@ -55,10 +64,37 @@ rules.decide = lambda step: "ready" if decide(step) == "pending" and step.inputs
 """
 
 
+class EveryJob(dict):
+    def __contains__(self, job):
+        return True
+
+
+def wait_for_an_early_start(directory):
+    until(lambda: any(directory.glob("dibs-chaos-*/producer-*.log")), within=SLACK)
+    evidence, events = Evidence(next(directory.glob("dibs-chaos-*/evidence"))), []
+    until(lambda: events.extend(evidence.news()) or any(event.kind == "ask" for event in events))
+    run = next(event.job for event in events if event.kind == "ask").partition(".")[0]
+    account, orders = Account(run), orders_by_id(PLAN, run)
+    account.acted["letter"] = EveryJob()  # the operator records a dead letter late
+    account.add(events)
+
+    def find_early():
+        account.add(evidence.news())
+        return set(FlowCheck(account, orders).report(is_whole=False).started_early)
+
+    until(lambda: find_early() & find_early())  # a single read can miss the end of an input
+
+
 def test_the_check_fails_if_jobs_do_not_wait_for_their_inputs(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(ONE_EARLY)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
 
-    report = chaos(*FLOWS, "--seconds", "5", "--patience", "2", directory=tmp_path, code=4)
+    with start(*FLOWS, directory=tmp_path) as process:
+        try:
+            wait_for_an_early_start(tmp_path)
+        finally:
+            process.send_signal(signal.SIGINT)  # such flows never end
+            out, said = process.communicate(timeout=SLACK)
 
-    assert report["flows"]["started_early"]
+    assert process.returncode == 4, said
+    assert msgspec.json.decode(out)["flows"]["started_early"]

@@ -25,6 +25,12 @@ def start_worker(project, file, *flags):
     return project.start("dibs", "worker", file, "-p", "1", "-c", "2", *flags, DIBS_URL=url)
 
 
+def probe(address):
+    with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().read()
+
+
 def cancel_in_all_slots(project, task):
     jobs = [task.enqueue(name) for name in "ab"]
     until(lambda: project.has("a") and project.has("b"))
@@ -39,9 +45,7 @@ def test_a_worker_with_threads_answers_probes_replaces_a_large_executor_and_canc
     worker = start_worker(project, tasks.__file__, "--max-memory", "200", "--metrics", "127.0.0.1:0")
 
     (address,) = re.findall(r"url=http://(\S+)/metrics", worker.output)
-    with closing(HTTPConnection(address, timeout=TIMEOUT)) as connection:
-        connection.request("GET", "/readyz")
-        assert connection.getresponse().read() == b"ready\n"
+    until(lambda: probe(address) == b"ready\n")
     assert "Choose another address" in project.run("dibs", "worker", tasks.__file__, "--metrics", address, code=None)
 
     for _ in range(2):
