@@ -51,10 +51,10 @@ findings on every broker:
   schedule-failing    a schedule keeps skipping, its jobs fail or cannot run,
                       or its rule is invalid
   worker-incomplete   a worker's schedules or gate cannot start
-  limit-set-by-hand   dibs limits set overrides the number in the code
+  limit-set-by-hand   dibs limits set overrides the number or rate in the code
   flows-stalled       jobs cannot start because a job of their flow is dead
-  workers-too-old     workers lack schedules, unique jobs, limits or flows,
-                      which are in use
+  workers-too-old     workers lack schedules, unique jobs, limits, rates,
+                      order, fair turns, debouncing or flows, which are in use
   producers-too-old   unfinished jobs arrived without their key or limit
   versions-differ     workers run another version of dibs
   silent-consumer     a consumer is another program or a hanging worker
@@ -190,7 +190,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
             app=options.app,
             url=options.url,
             may_declare=app.may_declare,
-            has_gated_tasks=bool(app._gating.limits or app._gating.unique_tasks),  # noqa: SLF001
+            gating=app._gating,  # noqa: SLF001
             schedules=[define() for define in app._schedules.values()],  # noqa: SLF001
             is_deep=options.deep,
         )

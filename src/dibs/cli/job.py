@@ -17,6 +17,8 @@ arguments. Times are in your time zone. The tags, headers, arguments, result
 and errors of a private job are not shown.
 
 If the job waits for a unique key or a limit, the jobs that hold it are named.
+If it waits for a rate or a pause, you see until when. In an ordered key, the
+job that must end first is named. A job with fair= may wait for its turn.
 The id of a merged call shows the job that does its work.
 
 A job of a flow also shows the jobs that it waits for, and the jobs that need
@@ -30,9 +32,12 @@ _EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
   runs               finished runs, oldest first: attempt, started, ended,
                      worker, outcome and error of each
-  waits_for          the full keys of a ready job: kind (unique or limit),
-                     name, label, allowed, running and holders (up to 20 job
-                     ids) of each; null if they could not be read
+  waits_for          why a ready job cannot start; null if that is unknown.
+                     Each has kind (unique, limit or fair), name, label,
+                     allowed, running, holders (up to 20 job ids) and a reason:
+                     full; rate (with rate, per in seconds, and until); pause
+                     (with until); order (behind is the job that must end
+                     first); or turn (ahead is at least how many go first)
   flow               null outside an unfinished flow; otherwise flow (its id),
                      waits_for and needed_by (counts by task and status, and
                      the first 20 jobs), and cause (the dead letter, or null)
@@ -78,7 +83,8 @@ def run(options: argparse.Namespace) -> int:
         print("dibs: Could not check whether this job waits for a key or a limit.", file=sys.stderr)
     merged_id = None if info.id == options.id else options.id
     if options.json:
-        more = {"waits_for": blockers, "flow": place.links, "merged_id": merged_id}
+        waits_for = None if blockers is None else [job_format.blocker_json(blocker) for blocker in blockers]
+        more = {"waits_for": waits_for, "flow": place.links, "merged_id": merged_id}
         print_json(job_format.as_whole_json(info) | msgspec.to_builtins(more))
     else:
         flow = flow_lines(place, info, functools.partial(command, app=options.app, url=options.url))

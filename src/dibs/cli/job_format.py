@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import datetime as dt
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, assert_never
 
 from dibs.cli.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
 from dibs.client.terms import format_tags
@@ -74,6 +74,13 @@ def as_whole_json(info: JobInfo) -> dict[str, Any]:
     }
 
 
+def blocker_json(blocker: Blocker) -> dict[str, Any]:
+    """Return the JSON of one reason why a job waits."""
+    from msgspec.structs import asdict  # noqa: PLC0415
+
+    return asdict(blocker) | {"until": iso(blocker.until, dt.UTC), "per": blocker.per and blocker.per / 1000}
+
+
 def as_row(info: JobInfo, now: float) -> dict[str, Any]:
     """Return a job as a row of a table."""
     return {
@@ -132,7 +139,7 @@ def as_page(
         f"{name + ':':12}{'-' if value is None else value}" for name, value in head.items() if value or name in always
     ]
     if blockers:
-        lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker))]
+        lines += ["", "waits for:", *(line for blocker in blockers for line in _blocker(blocker, now))]
     lines += flow
     if info.headers:
         lines += ["", "headers:", *header_lines(info.headers)]
@@ -159,14 +166,29 @@ def _body(info: JobInfo) -> str:
     return pretty(readable_body(info.body) if info.task else info.body)
 
 
-def _blocker(blocker: Blocker) -> list[str]:
-    what = f"limit {blocker.name}" if blocker.kind == "limit" else "its unique key"
-    key = blocker.label and f" ({blocker.label})"
-    lines = [f"  {what}{key}: {blocker.running} of {blocker.allowed} running"]
-    lines += [f"    held by {holder}" for holder in blocker.holders]
-    if more := blocker.running - len(blocker.holders):
-        lines.append(f"    and {more} more")
-    return lines
+def _blocker(blocker: Blocker, now: float) -> list[str]:
+    from dibs.text.rates import format_rate  # noqa: PLC0415
+
+    what = {"limit": f"limit {blocker.name}", "unique": "its unique key", "fair": "its turn"}[blocker.kind]
+    head = f"  {what}{blocker.label and f' ({blocker.label})'}:"
+    match blocker.reason:
+        case "full":
+            lines = [f"{head} {blocker.running} of {blocker.allowed} running"]
+            lines += [f"    held by {holder}" for holder in blocker.holders]
+            if more := blocker.running - len(blocker.holders):
+                lines.append(f"    and {more} more")
+            return lines
+        case "rate":
+            rate = format_rate(blocker.rate or 0, blocker.per)
+            return [f"{head} rate of {rate}", f"    next start of this key at {_time(blocker.until, now)}"]
+        case "pause":
+            return [f"{head} paused until {_time(blocker.until, now)}"]
+        case "order":
+            return [f"{head} ordered, and earlier jobs have not ended", f"    the first is {blocker.behind}"]
+        case "turn":
+            return [f"{head} behind at least {count(blocker.ahead, 'job', 'jobs')} in queue {blocker.name}"]
+        case _:
+            assert_never(blocker.reason)
 
 
 def _last(info: JobInfo) -> int | None:

@@ -150,6 +150,9 @@ class _Gate:
     def override(self, name: str, running: int | None) -> None:
         self._transaction.defer(lambda: self._broker().gate.override(name, running), f"limit {name}")
 
+    def override_rate(self, name: str, rate: float | None) -> None:
+        self._transaction.defer(lambda: self._broker().gate.override_rate(name, rate), f"limit {name}")
+
 
 class _Schedules:
     def __init__(self, broker: Callable[[], Broker], transaction: FrameworkTransaction) -> None:

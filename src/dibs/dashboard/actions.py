@@ -7,12 +7,13 @@ from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
-from dibs.client.limits import set_limit
+from dibs.client.limits import reset_limit, set_limit
 from dibs.client.search import DeadFilters
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
 from dibs.model.message import now_ms
+from dibs.text.rates import format_period
 
 #: Of a number in a form, at the most: times in ms have 13.
 _DIGITS = 15
@@ -69,7 +70,8 @@ class Confirmation(NamedTuple):
     #: A side effect to know about before answering.
     warning: str = ""
     #: The label and the initial value of a number to enter.
-    number: tuple[str, int] | None = None
+    number: tuple[str, float] | None = None
+    allows_fractions: bool = False
 
 
 class Action(NamedTuple):
@@ -121,8 +123,30 @@ def _ask_limit(source: DataSource, form: Form) -> Confirmation:
 
 
 def _set_limit(source: DataSource, form: Form) -> int:
-    set_limit(source.broker, form.one("name"), running := form.number("number"))
+    set_limit(source.broker, form.one("name"), running=(running := form.number("number")))
     return running
+
+
+def _ask_rate(source: DataSource, form: Form) -> Confirmation:
+    name = form.one("name")
+    rates = {each.name: (each.rate, each.per) for each in source.limits.get().limits if each.rate}
+    rate, per = rates.get(name, (1.0, None))
+    return Confirmation(
+        f"Change the rate of {name}?",
+        warning="The rate applies to all workers at once, and survives deployments until you reset it.",
+        number=(f"Starts per {format_period(per)}, per key", int(rate) if rate == int(rate) else rate),
+        allows_fractions=True,
+    )
+
+
+def _set_rate(source: DataSource, form: Form) -> int:
+    typed = form.one("number")
+    try:
+        rate = float(typed)
+    except ValueError as error:
+        raise BadQuery(f"The form field 'number' is not a number: {typed!r:.40}.") from error
+    set_limit(source.broker, form.one("name"), rate=rate)
+    return 1
 
 
 def _ask_cancel(_: DataSource, form: Form) -> Confirmation:
@@ -254,8 +278,9 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         "replay-all": Action(_replay_all, "{n} replayed.", _all_fitting("Replay"), "Replay"),
         "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently"),
         "set-limit": Action(_set_limit, "Limit set to {n}.", _ask_limit, "Set limit", subject="name"),
+        "set-rate": Action(_set_rate, "Rate changed.", _ask_rate, "Set rate", subject="name"),
         "reset-limit": _by_name(
-            lambda source, name: set_limit(source.broker, name, None), "Limit reset to the number in the code."
+            lambda source, name: reset_limit(source.broker, name), "Limit reset to the values in the code."
         ),
         "pause-schedule": _by_name(lambda source, name: source.schedules.pause(name), "Schedule paused."),
         "resume-schedule": _by_name(lambda source, name: source.schedules.resume(name), "Schedule resumed."),

@@ -15,7 +15,8 @@ from dibs.model.selection import exact_pattern
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
 from dibs.system.dates import LAST_MS
-from dibs.text.escaping import visible
+from dibs.text.escaping import amount, visible
+from dibs.text.rates import format_rate
 
 #: Longest text that a page shows of an error, an argument or a result, in characters.
 LONGEST = 64 * 1024
@@ -162,6 +163,8 @@ def tag_links(tags: dict[str, str]) -> list[tuple[str, str]]:
 FILTERS: dict[str, Any] = {
     "tag_links": tag_links,
     "number": number,
+    "amount": amount,
+    "rate": format_rate,
     "duration": duration,
     "clock": clock,
     "moment": moment,

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 
 from dibs.brokers.gate import GateReport, LimitInfo
 from dibs.metrics.exposition import Family, Sample
+from dibs.model.keys import MAX_RUNNING
 from dibs.model.message import now_ms
 
 
@@ -14,12 +15,27 @@ def of_limits(report: GateReport | None, queues: Iterable[str] = ()) -> list[Fam
     now, limits = now_ms(), [each for each in report.limits if each.kind == "limit"] if report else []
     blocked = [Sample({"queue": queue}, report.blocked.get(queue, 0)) for queue in queues] if report else []
 
-    def gauge(name: str, text: str, value: Callable[[LimitInfo], float]) -> Family:
-        samples = [Sample({"limit": each.name}, value(each)) for each in limits]
+    def gauge(name: str, text: str, value: Callable[[LimitInfo], float | None]) -> Family:
+        samples = [Sample({"limit": each.name}, known) for each in limits if (known := value(each)) is not None]
         return Family(f"dibs_limit_{name}", "gauge", text, samples)
 
     return [
-        gauge("allowed", "Jobs that may run at a time, per key.", lambda each: each.allowed),
+        gauge(
+            "allowed",
+            "Jobs that may run at a time, per key; absent if the limit has only a rate.",
+            lambda each: None if each.rate and each.allowed == MAX_RUNNING else each.allowed,
+        ),
+        gauge(
+            "allowed_per_second",
+            "Jobs that may start in a second, per key; absent if the limit has no rate.",
+            lambda each: each.rate * 1000 / each.per if each.rate and each.per else None,
+        ),
+        gauge("paused_keys", "Keys that a job has paused.", lambda each: each.paused_keys),
+        gauge(
+            "pause_remaining_seconds",
+            "How long the longest pause of a key still lasts; 0 if there is none.",
+            lambda each: max((each.paused_until or now) - now, 0) / 1000,
+        ),
         gauge("running", "Running jobs of all keys.", lambda each: each.running),
         gauge("waiting", "Due jobs of all keys that have not started.", lambda each: each.waiting),
         gauge(
@@ -28,6 +44,9 @@ def of_limits(report: GateReport | None, queues: Iterable[str] = ()) -> list[Fam
             lambda each: max(now - (each.waiting_since or now), 0) / 1000,
         ),
         Family(
-            "dibs_queue_blocked", "gauge", "Ready jobs whose unique key is in use or whose limit is full.", blocked
+            "dibs_queue_blocked",
+            "gauge",
+            "Ready jobs that wait for a unique key, a limit, a rate, a pause or their order.",
+            blocked,
         ),
     ]

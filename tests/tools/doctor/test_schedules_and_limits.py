@@ -5,8 +5,10 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
+from dibs import Dibs
 from dibs.brokers.gate import GateReport, Group, make_report
-from dibs.model.keys import Keys
+from dibs.client.gating import Gating
+from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
 from tests.cli.test_limits import block, open_app
 from tests.conformance.gated import Shop
@@ -72,3 +74,36 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
 )
 def test_capacity_and_old_versions_are_reported_only_where_they_matter(report, workers, expected):
     assert {each.name: each.severity for each in check_gate(report, workers)} == expected
+
+
+@pytest.mark.parametrize(
+    ("keys", "gating", "features"),
+    [
+        (Keys(limit="api"), None, None),
+        (Keys(limit="api", rate=5, is_ordered=True), None, "rates, order"),
+        (Keys(fair="a"), None, "fair turns"),
+        (Keys(unique="a", debounce=5), None, "debouncing"),
+        (Keys(limit="api"), Gating({"api": Terms(rate=5)}, has_fair_tasks=True), "rates, fair turns"),
+    ],
+)
+def test_workers_of_0_2_are_too_old_only_for_the_newer_options(keys, gating, features):
+    report = make_report([Group(keys, "sync", "default", "ready", "1")], {}, {})
+
+    findings = check_gate(report, [replace(OLD, version="0.2.0"), replace(NEW, version="0.3.0")], gating)
+
+    expected = [f"These workers are too old for {features}: old:1 (0.2.0)."] if features else []
+    assert [each.what for each in findings] == expected
+
+
+def test_a_job_that_waits_for_its_turn_is_not_stuck_and_a_rate_by_hand_is_noted(tmp_path, monkeypatch):
+    monkeypatch.setattr("dibs.tools.doctor.snapshot._STUCK_AFTER", -1000)
+    with closing(Dibs(f"sqlite:///{tmp_path}/dibs.db")) as app, closing(Shop(app)) as shop:
+        shop.consume(api=Terms(rate=5, per=60_000))
+        app.broker.gate.override_rate("api", 2)
+        job = shop.task("fair", fair="key").enqueue(7)
+        shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))
+
+        scene = look(app.url, app.declared())
+
+    assert ([each.id for each in scene.waiting], len(scene.workers), scene.stuck) == ([job.id], 1, [])
+    assert found(scene)["limit-set-by-hand"].what == "Limit 'api' is set to a rate of 2 per minute by hand."

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
+from dibs.model.keys import MAX_RUNNING
 from dibs.model.message import now_ms
 from dibs.tools.doctor.limits import check_gate
 
@@ -13,7 +14,7 @@ def look(source: DataSource, query: Query) -> Shown:
     del query
     board, report = source.board(), source.limits.get()
     findings = list(check_gate(report, board.known_workers))
-    return {"board": board, "limits": report.limits, "findings": findings, "now": now_ms()}
+    return {"board": board, "limits": report.limits, "findings": findings, "now": now_ms(), "unlimited": MAX_RUNNING}
 
 
 PAGE = PageSpec("/limits", "Limits", "Limits", "limits.html", Query, look)

@@ -4,24 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from dibs.brokers.gate import GateReport
+from dibs.brokers.gate import GateReport, LimitInfo
+from dibs.client.gating import Gating
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.keys import Terms, to_terms
+from dibs.text.rates import format_rate
 from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.snapshot import DoctorSnapshot
 from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 
 def check(scene: DoctorSnapshot) -> Iterator[Finding]:
-    """Yield the findings, and a reminder of each number that was set by hand."""
-    yield from check_gate(
-        scene.gate, scene.workers if scene.facts.has_workers else None, is_used=scene.has_gated_tasks
-    )
+    """Yield the findings, and a reminder of each limit that was set by hand."""
+    yield from check_gate(scene.gate, scene.workers if scene.facts.has_workers else None, scene.gating)
     for limit in scene.gate.limits:
-        if limit.is_set_by_hand:
+        values = [str(limit.allowed)] if limit.is_set_by_hand else []
+        if limit.is_rate_set_by_hand and limit.rate:
+            values.append(f"a rate of {format_rate(limit.rate, limit.per)}")
+        if values:
             yield Finding(
                 name="limit-set-by-hand",
                 severity="note",
-                what=f"Limit {limit.name!r} is set to {limit.allowed} by hand.",
+                what=f"Limit {limit.name!r} is set to {' and '.join(values)} by hand.",
                 why="The number in the code has no effect until the limit is reset."
                 if limit.declared is not None
                 else "No running worker declares it. The number applies again if the limit returns.",
@@ -30,14 +34,14 @@ def check(scene: DoctorSnapshot) -> Iterator[Finding]:
 
 
 def check_gate(
-    report: GateReport, workers: Sequence[WorkerInfo] | None, *, is_used: bool = False
+    report: GateReport, workers: Sequence[WorkerInfo] | None, gating: Gating | None = None
 ) -> Iterator[Finding]:
     """Yield the reasons why keys and limits may not work.
 
     Args:
         report: the gate's report.
         workers: None if they are unknown.
-        is_used: the app has unique or limited tasks, which the report may not show while they have no jobs.
+        gating: the app's gated tasks, which the report may not show while they have no jobs.
     """
     if report.is_full:
         yield Finding(
@@ -57,7 +61,11 @@ def check_gate(
             why="On RabbitMQ, only a worker can start, merge and count these jobs.",
             mend="start a worker of dibs 0.2 or newer",
         )
-    if is_used or report.limits or report.unread:
+    gating = gating or Gating()
+    if features := _newer_features(report, gating):
+        why = "Version 0.2 ignores these options without an error, and 0.1 does not start such jobs."
+        yield from report_too_old(workers or (), features, why, needs="0.3")
+    elif gating.is_used or report.limits or report.unread:
         why = "They start no unique or limited job, except those from older producers, whose keys they ignore."
         yield from report_too_old(workers or (), "unique jobs and limits", why)
     if tasks := sorted({task for limit in report.limits for task in limit.late_tasks}):
@@ -68,3 +76,15 @@ def check_gate(
             why="Their producer runs older code or another language. Workers apply the limits, but merge no calls.",
             mend="deploy the current app with dibs 0.2 or newer wherever these tasks are enqueued",
         )
+
+
+def _newer_features(report: GateReport, gating: Gating) -> str:
+    """Name the options in use that need version 0.3."""
+    limits: list[LimitInfo | Terms] = [*report.limits, *map(to_terms, gating.limits.values())]
+    uses = {
+        "rates": any(limit.rate for limit in limits),
+        "order": any(limit.is_ordered for limit in limits),
+        "fair turns": gating.has_fair_tasks or report.fair_tasks,
+        "debouncing": any(limit.is_debounced for limit in report.limits),
+    }
+    return ", ".join(name for name, is_used in uses.items() if is_used)

@@ -10,6 +10,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Queue, QueueInfo
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
+from dibs.client.gating import Gating
 from dibs.client.schedule_report import describe
 from dibs.client.status import RollCall, call_roll, gather_status
 from dibs.errors import AccessRefused, BrokerError
@@ -55,8 +56,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     named: frozenset[str] = frozenset()
     #: Whether the app declares its queues.
     may_declare: bool = True
-    #: Whether the app has unique or limited tasks.
-    has_gated_tasks: bool = False
+    #: The app's unique, limited and fair tasks, or None if no app was named.
+    gating: Gating | None = None
     #: The schedules that the app declares.
     declared: Sequence[Definition] = ()
     queues: list[QueueInfo] = []
@@ -82,10 +83,12 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     unread: tuple[int, int] | None = None
 
     def may_be_gated(self, job: JobInfo) -> bool:
-        """Tell whether a job may be waiting for a key or a limit, or on RabbitMQ behind other members of flows."""
+        """Tell whether a job may wait for a key, a limit or its turn, or on RabbitMQ behind members of flows."""
         if self.facts.rabbitmq is not None and FLOW in job.tags:
             return True
-        return bool(self.gate.unread) or any(job.task in limit.tasks for limit in self.gate.limits)
+        if self.gate.unread or job.task in self.gate.fair_tasks:
+            return True
+        return any(job.task in limit.tasks for limit in self.gate.limits)
 
     def command(self, name: str, /, *arguments: object, **options: object) -> str:
         """Return a command of dibs for the broker that was examined."""
@@ -105,7 +108,7 @@ def gather(
     app: str | None = None,
     url: str | None = None,
     may_declare: bool = True,
-    has_gated_tasks: bool = False,
+    gating: Gating | None = None,
     schedules: Sequence[Definition] = (),
     is_deep: bool = False,
 ) -> DoctorSnapshot:
@@ -118,7 +121,7 @@ def gather(
         version: the version of dibs in this process.
         app, url: as the user gave them, if at all.
         may_declare: whether the app declares its queues.
-        has_gated_tasks: whether the app has unique or limited tasks.
+        gating: the app's unique, limited and fair tasks.
         schedules: the schedules that the app declares.
         is_deep: also run the slow checks, however long they take.
 
@@ -135,7 +138,7 @@ def gather(
         tasks=None if tasks is None else frozenset(tasks),
         named=frozenset(queue.name for queue in queues),
         may_declare=may_declare,
-        has_gated_tasks=has_gated_tasks,
+        gating=gating,
         declared=schedules,
     )
     counts = (_ask_workers, _ask_queues, _ask_gate, _ask_flows)

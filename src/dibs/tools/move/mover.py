@@ -141,6 +141,8 @@ class Mover:
         """Set the limits in the target that were set by hand in the source."""
         for name, running in self._origin.gate.overrides().items():
             self._target.gate.override(name, running)
+        for name, rate in self._origin.gate.rate_overrides().items():
+            self._target.gate.override_rate(name, rate)
 
     def _carry(self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None) -> None:
         self._make_queues(pieces)

@@ -1,0 +1,21 @@
+"""Formats the rate of a limit for the command line, the dashboard and `dibs doctor`."""
+
+from __future__ import annotations
+
+from dibs.text.escaping import amount
+
+#: In ms, the longest first.
+_UNITS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000))
+
+
+def format_period(per: int | None) -> str:
+    """Return the words that follow "per", as in "hour" or "90 seconds". `per` is in ms, or None if it is unknown."""
+    if per is None:
+        return "period"
+    unit, size = next(((unit, size) for unit, size in _UNITS if per % size == 0), _UNITS[-1])
+    return unit if per == size else f"{amount(per / size)} {unit}s"
+
+
+def format_rate(rate: float, per: int | None) -> str:
+    """Return a rate, as in "5,000 per hour"."""
+    return f"{amount(rate)} per {format_period(per)}"

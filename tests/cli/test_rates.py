@@ -1,0 +1,98 @@
+"""Rates, pauses, order and turns in `dibs limits` and `dibs job`."""
+
+import datetime as dt
+from contextlib import closing
+
+import pytest
+
+from dibs import Dibs, Limit
+from dibs.tools.move.mover import Mover
+from tests.conformance.gated import Shop
+
+HOURLY = Limit("hourly", rate=2, per=3600)
+
+
+def hold_back(shop):
+    """Return the jobs that wait for a rate, a pause, a predecessor and a turn, and that predecessor."""
+    rated = shop.task("rated", limit=HOURLY.by("key"))
+    ordered = shop.task("ordered", limit=Limit("books", ordered=True).by("key"))
+    fair = shop.task("fair", fair="key")
+    started, refused, first = rated.enqueue("swordfish"), shop.limited.enqueue("swordfish"), ordered.enqueue(7)
+    shop.start(started, refused, first)
+    shop.end(started)
+    shop.fail(refused, 7200, pauses_limit=True)
+    waiting = {"rate": rated.enqueue("swordfish"), "pause": shop.limited.enqueue("swordfish")}
+    waiting["order"] = ordered.enqueue(7)
+    assert shop.starts_nothing()
+    waiting["turn"] = [fair.enqueue("swordfish") for _ in range(3)][-1]
+    return waiting, first
+
+
+@pytest.fixture
+def shop(shell):
+    with closing(shell.open()) as app, closing(Shop(app)) as made:
+        yield made
+
+
+def test_a_job_says_why_it_waits_and_until_when(shell, shop):
+    waiting, first = hold_back(shop)
+
+    pages = {reason: shell.ok("job", job.id).out for reason, job in waiting.items()}
+    (rate,) = shell.ok("job", waiting["rate"].id, "--json").json()["waits_for"]
+
+    assert 'limit hourly (key="swordfish"): rate of 2 per hour\n    next start of this key at 2' in pages["rate"]
+    assert 'limit api (key="swordfish"): paused until 2' in pages["pause"]
+    assert f"(key=7): ordered, and earlier jobs have not ended\n    the first is {first.id}\n" in pages["order"]
+    assert 'its turn (key="swordfish"): behind at least 2 jobs in queue default' in pages["turn"]
+    assert (rate["reason"], rate["rate"], rate["per"]) == ("rate", 2, 3600)
+    assert dt.datetime.fromisoformat(rate["until"]) > dt.datetime.now(dt.UTC)
+
+
+def test_the_list_shows_rates_pauses_and_order(shell, shop):
+    _, first = hold_back(shop)
+
+    text = " ".join(shell.ok("limits").out.split())
+    api, books, hourly = shell.ok("limits", "--json").json()["limits"]
+
+    assert "hourly limit - 2 per hour - 0 1 0 1 " in text
+    assert "books limit 1 - yes 1 1 0 1 " in text
+    assert f"books key=7 1 1 - - {first.id} {first.id}" in text
+    assert " (1 key) in code" in text
+    assert (hourly["rate"], hourly["per"], hourly["burst"], books["is_ordered"]) == (2, 3600, 1, True)
+    assert dt.datetime.fromisoformat(api["paused_until"]) > dt.datetime.now(dt.UTC)
+    assert api["busiest"][0]["paused_until"] == api["paused_until"]
+
+
+def test_a_raised_rate_starts_a_waiting_job_and_reset_undoes_both_terms(shell, shop):
+    task = shop.task("rated", limit=HOURLY)
+    shop.start(task.enqueue(1))
+    waiter = task.enqueue(2)
+
+    said = shell.ok("limits", "set", "hourly", "--rate", "360000", "--running", "4").out
+    shop.start(waiter)
+
+    assert said == "set hourly to 4 and a rate of 360,000 per hour\n"
+    assert "by hand, rate by hand (code: 2)" in shell.ok("limits").out
+    assert shell.ok("limits", "reset", "hourly").out == "reset hourly\n"
+    assert (shop.app.broker.gate.overrides(), shop.app.broker.gate.rate_overrides()) == ({}, {})
+
+
+def test_a_rate_that_was_set_by_hand_moves_to_another_broker(shell, shop):
+    url = f"sqlite:///{shell.directory}/other.db"
+    shop.app.broker.gate.override_rate("api", 2.5)
+    shop.plain.enqueue(7)
+
+    with closing(Dibs(url)) as other:
+        Mover(shop.app.broker, other.broker, types={}, on_doubt=print, on_progress=print).run(["default"])
+
+        assert other.broker.gate.rate_overrides() == {"api": 2.5}
+
+
+def test_an_invalid_change_names_the_option_and_stores_neither_term(shell, shop):
+    shop.task("ordered", limit=Limit("books", ordered=True)).enqueue(7)
+
+    assert "--running N, --rate N or both" in shell.refused("limits", "set", "books")
+    assert "rate=nan" in shell.refused("limits", "set", "api", "--running", "2", "--rate", "nan")
+    assert "running=0" in shell.refused("limits", "set", "api", "--running", "0", "--rate", "2")
+    assert "is ordered" in shell.refused("limits", "set", "books", "--running", "2", "--rate", "2")
+    assert (shop.app.broker.gate.overrides(), shop.app.broker.gate.rate_overrides()) == ({}, {})

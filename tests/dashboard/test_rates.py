@@ -1,0 +1,49 @@
+"""Rates, pauses, order and turns on the pages of limits and jobs."""
+
+from contextlib import closing
+
+from playwright.sync_api import expect
+
+from tests.cli.test_rates import hold_back
+from tests.conformance.gated import Shop
+from tests.dashboard.looking import eye
+from tests.dashboard.serving import served
+from tests.dashboard.test_access import token_of
+from tests.dashboard.test_schedules_and_limits import check, client_of
+
+
+def test_a_job_that_waits_for_a_rate_leads_to_its_limit_whose_rate_can_be_changed(browser, scene):
+    with closing(Shop(scene.app)) as shop, served(scene.app) as dashboard, eye(browser) as tab:
+        waiting, _ = hold_back(shop)
+
+        page = tab.open(f"{dashboard.url}/job?id={waiting['rate'].id}")
+        reasons = page.get_by_role("region", name="Waits for")
+        expect(reasons).to_contain_text("rate of 2 per hour. Next start of this key at")
+        reasons.get_by_role("link").click()
+        expect(page.get_by_role("region", name="limit api")).to_contain_text("1 key paused until")
+        expect(page.get_by_role("region", name="limit books")).to_contain_text("first in order")
+        page.get_by_role("button", name="Change rate of hourly").click()
+        page.get_by_label("Starts per hour").fill("2.5")
+        page.keyboard.press("Enter")
+        expect(page.get_by_role("region", name="limit hourly")).to_contain_text("2.5 per hour")
+        check(tab)
+        page.get_by_role("button", name="Reset").click()
+
+        expect(page.locator("#did")).to_contain_text("Limit reset")
+    assert scene.broker.gate.rate_overrides() == {}
+
+
+def test_the_reasons_are_shown_without_hidden_arguments_and_an_invalid_rate_is_refused(scene):
+    with closing(Shop(scene.app)) as shop, client_of(scene.app, hide_arguments=True) as client:
+        waiting, first = hold_back(shop)
+
+        pages = {reason: client.get("/job", params={"id": job.id}).text for reason, job in waiting.items()}
+        limits = client.get("/limits").text
+        form = {"token": token_of(limits), "sure": 1, "do": "set-rate hourly"}
+        codes = {client.post("/act", data=form | {"number": rate}).status_code for rate in ("0", "x", "inf", "")}
+
+    assert "paused until" in pages["pause"]
+    assert f'The first is <a class="mono" href="/job?id={first.id}">' in pages["order"]
+    assert "behind at least 2 jobs" in pages["turn"]
+    assert "swordfish" not in "".join((limits, *pages.values()))
+    assert (codes, scene.broker.gate.rate_overrides()) == ({400}, {})
