@@ -30,6 +30,7 @@ FLOORS = {
     "dibs.brokers.contract": 1,
     "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,
+    "dibs.brokers.pacing": 1,
     "dibs.brokers.waitlist": 1,
     "dibs.brokers.move_contract": 1,
     "dibs.brokers.rabbitmq_options": 1,
