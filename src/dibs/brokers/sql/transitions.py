@@ -35,7 +35,7 @@ from dibs.model.keys import KEYS, read_keys
 from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.selection import visible_tags
-from dibs.outcome import DeadLetter, FannedOut, Released, RetryIn
+from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
 if TYPE_CHECKING:
     from dibs.brokers.flows.update import Effects
@@ -385,11 +385,12 @@ class Transaction:
         leaving, dropped = list[str](), set[str]()
         for delivery, outcome in outcomes:
             headers = delivery.message.headers
-            if (pause := pacing.pause_of(outcome)) and (keys := read_keys(headers)) and keys.limit:
-                pauses[keys.limit_key] = max(pause, pauses.get(keys.limit_key, 0))
-            if pacing.drops_limit(delivery.message, outcome) and (keys := read_keys(headers)):
-                dropped.add(keys.limit_key)
-            if isinstance(outcome, Released) or not (key := ordering.listed_key(headers, ordered)):
+            if type(outcome) is not Done and (keys := read_keys(headers)) and keys.limit:
+                if pause := pacing.pause_of(outcome):
+                    pauses[keys.limit_key] = max(pause, pauses.get(keys.limit_key, 0))
+                if pacing.drops_limit(delivery.message, outcome):
+                    dropped.add(keys.limit_key)
+            if type(outcome) is Released or not (key := ordering.listed_key(headers, ordered)):
                 continue
             if not isinstance(outcome, RetryIn) or key != ordering.listed_key(outcome.message.headers, None):
                 leaving.append(delivery.message.id)
@@ -397,7 +398,8 @@ class Transaction:
             self._jobs.gate.paces.forget(self._connection, dropped)
         if pauses:
             self._jobs.gate.paces.pause(self._connection, pauses, self._jobs.now(), self._prefix)
-        self.leave_orders(leaving)
+        if leaving:
+            self.leave_orders(leaving)
 
     def _remove_worker(self, worker: int) -> bool:
         """Remove a worker, whose terms then no longer count. False: another process has removed it."""

@@ -1,6 +1,8 @@
-"""Unique and limited jobs in the SQL broker. `dibs.brokers.gate` states the rules.
+"""Unique, limited and fair jobs in the SQL broker. `dibs.brokers.gate` states the rules.
 
 A waiting gated job is parked: it is stored as delayed, with `PARKED` added to its time, so that no plain claim and no
 older worker takes it. The keys in use are read from the running jobs, so the end of a job needs no statement.
 `dibs_waiting` only indexes the parked jobs. An older version leaves stale rows there, so the job's own row decides.
+
+Rates, turns and orders have their own tables, which are read only for the jobs that need them.
 """

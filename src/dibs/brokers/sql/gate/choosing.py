@@ -39,6 +39,8 @@ class Choice(NamedTuple):
     busy: Collection[str] = ()
     #: The timers may have changed.
     has_timers: bool = False
+    #: The jobs are chosen by their turns.
+    has_turns: bool = False
     #: The queues in which a job has become the first of its order.
     released: Collection[str] = ()
     #: If there are jobs, the caller must pass those that it holds. This stores their rates and turns.
@@ -97,7 +99,8 @@ def choose(
             blocked[line].append(job)
         elif job.queue not in rivals:
             chosen.append(job)
-            found.count_turn(job)
+            if found.rounds:
+                found.rounds.start(job)
         if len(chosen) >= limit or (passed := seen - len(chosen)) >= _AT_ONCE:
             break
     released = _hold_back(connection, gate, blocked) if blocked else []
@@ -114,7 +117,7 @@ def choose(
         found.confirm(())
     is_cut = passed >= _AT_ONCE or len(fitting) < len(chosen) or bool(released)
     has_timers = bool(found.joined) or any(each.has_timers for each in times.values())
-    return Choice(fitting, is_cut, found.numbers, busy, has_timers, released, found.confirm)
+    return Choice(fitting, is_cut, found.numbers, busy, has_timers, bool(found.rounds), released, found.confirm)
 
 
 def _advance_time(
@@ -173,36 +176,39 @@ class _Lines:
         self._heads: list[_Head] = [
             (first, queue, line, rest) for queue, line, rest in found if (first := next(rest, None)) is not None
         ]
-        self._woken = {head[2]: self._candidate(head) for head in self._heads if head[2].startswith(lines.RESTING)}
-        self.use.load(list(self._woken.values()))
-        self._emptied = {line for _, line, _ in found if line.startswith(lines.RESTING)} - self._woken.keys()
+        #: The first job of each resting line that was read, and the lines without jobs.
+        self._woken: dict[str, Candidate] = {}
+        self._emptied: set[str] = set()
+        if timed:
+            resting = {line for _, line, _ in found if line.startswith(lines.RESTING)}
+            self._woken = {head[2]: self._candidate(head) for head in self._heads if head[2] in resting}
+            self._emptied = resting.difference(self._woken)
+            self.use.load(list(self._woken.values()))
         #: A job of each resting line to which this claim has moved jobs.
         self.joined: dict[str, Candidate] = {}
         fair = {queue for _, queue, line, _ in self._heads if lines.has_turns(line)}
-        clocks = {queue: gate.turns.clocks(connection, queue) for queue in fair if queue in queues}
-        self._rounds = turns.Rounds(clocks, served) if fair else None
+        #: None if no line has turns.
+        self.rounds: turns.Rounds | None = None
+        if fair:
+            clocks = {queue: gate.turns.clocks(connection, queue) for queue in fair if queue in queues}
+            self.rounds = turns.Rounds(clocks, served)
 
     def walk(self) -> Iterator[Candidate]:
         """Yield the jobs, best first, while their line is open."""
         heaps = defaultdict[tuple[str, bool], list[_Head]](list)
         for head in self._heads:
-            heapq.heappush(heaps[(head[1], lines.has_turns(head[2])) if self._rounds else ("", False)], head)
+            heapq.heappush(heaps[(head[1], lines.has_turns(head[2])) if self.rounds else ("", False)], head)
         while heaps:
             group = min(heaps, key=lambda each: self._place(heaps[each][0])) if len(heaps) > 1 else next(iter(heaps))
             heap = heaps[group]
             _, queue, line, rest = head = heapq.heappop(heap)
             job = self._candidate(head)
-            if self._is_open(line, job):
+            if not line or self._is_open(line, job):
                 yield job
-                if self._is_open(line, job) and (row := next(rest, None)) is not None:
+                if (not line or self._is_open(line, job)) and (row := next(rest, None)) is not None:
                     heapq.heappush(heap, (row, queue, line, rest))
             if not heap:
                 del heaps[group]
-
-    def count_turn(self, job: Candidate) -> None:
-        """Take into account that this job starts."""
-        if self._rounds:
-            self._rounds.start(job)
 
     def timers(self, started: Collection[str]) -> dict[str, int]:
         """Return the resting lines that need a new timer. A key in `started` goes behind the open ones."""
@@ -218,23 +224,21 @@ class _Lines:
         connection, gate = self._connection, self._gate
         if paces := self.use.confirm(started):
             gate.paces.store(connection, paces)
-        if self._rounds and (clocks := self._rounds.confirm(started)):
+        if self.rounds and (clocks := self.rounds.confirm(started)):
             gate.turns.advance(connection, clocks)
         if (self._woken or self._emptied or self.joined) and (wakes := self.timers({job.key for job in started})):
             gate.paces.set_timers(connection, wakes, self.use.now)
 
     def _candidate(self, head: _Head) -> Candidate:
         (rank, turn, seq, _, header), queue, line, _ = head
-        return self.use.candidate(queue, seq, header, -rank, turn if lines.has_turns(line) else None)
+        return self.use.candidate(queue, seq, header, -rank, turn if line and lines.has_turns(line) else None)
 
     def _place(self, head: _Head) -> tuple[float, ...]:
         (rank, turn, seq, is_foreign, _), queue, line, _ = head
-        place = self._rounds.place(queue, -rank, turn if lines.has_turns(line) else None) if self._rounds else ()
+        place = self.rounds.place(queue, -rank, turn if lines.has_turns(line) else None) if self.rounds else ()
         return rank, *place, seq, is_foreign
 
     def _is_open(self, line: str, job: Candidate) -> bool:
-        if not line:
-            return True
         if self.use.is_full(lines.key_of(line), job):
             return False
         return not line.startswith(lines.RESTING) or self.use.opens_at(job) <= self.use.now

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from msgspec.structs import replace
 
 from dibs.brokers.gate import Turns
 from dibs.brokers.sql.gate import choosing
+from dibs.brokers.sql.gate.key_use import Candidate
 from dibs.brokers.sql.gate.ordering import OrderCheck
 from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import mark_undeclared
+from dibs.model.keys import KEYS, mark_undeclared
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Delivery
 
@@ -118,15 +119,32 @@ class Claimer:
         held = {each.receipt[0] for each in got}
         if choice.jobs:
             choice.confirm([job for job in choice.jobs if job.seq in held])
-            latest = list(dict.fromkeys(job.queue for job in reversed(choice.jobs)))
-            self._served = [queue for queue in self._served if queue not in latest] + latest[::-1]
-        changing.wake(set(choice.released), len(choice.released))
-        self.ordered |= choice.numbers.ordered()
+        if choice.has_turns:
+            self._follow_turns(choice.jobs, got)
+        if choice.released:
+            changing.wake(set(choice.released), len(choice.released))
+        if choice.numbers.with_terms:
+            self.ordered |= choice.numbers.ordered()
         missed = {key for job in choice.jobs if job.seq not in held for key in job.capacities}.union(choice.busy)
         self._busy = self._busy | missed if missed else set()
         self.has_more |= choice.is_cut or choice.has_timers or bool(missed)
         self._is_flowing = len(got) == limit
-        if any(job.turn is not None for job in choice.jobs):
-            places = {job.seq: place for place, job in enumerate(choice.jobs)}
-            got.sort(key=lambda each: places[each.receipt[0]])
-        return [replace(each, message=mark_undeclared(each.message, choice.numbers.declared)) for each in got]
+        declared = choice.numbers.declared
+        return [each if _is_declared(each, declared) else _mark(each, declared) for each in got]
+
+    def _follow_turns(self, jobs: list[Candidate], got: list[Delivery]) -> None:
+        """Sort the deliveries as their jobs were chosen, and note which queues were served."""
+        places = {job.seq: place for place, job in enumerate(jobs)}
+        got.sort(key=lambda each: places[each.receipt[0]])
+        latest = list(dict.fromkeys(job.queue for job in reversed(jobs)))
+        self._served = [queue for queue in self._served if queue not in latest] + latest[::-1]
+
+
+def _is_declared(delivery: Delivery, declared: Container[str]) -> bool:
+    """Tell without decoding its keys that a delivery needs no mark, as most do not."""
+    header = delivery.message.headers.get(KEYS)
+    return isinstance(header, dict) and "is_undeclared" not in header and str(header.get("limit", "")) in declared
+
+
+def _mark(delivery: Delivery, declared: Container[str]) -> Delivery:
+    return replace(delivery, message=mark_undeclared(delivery.message, declared))

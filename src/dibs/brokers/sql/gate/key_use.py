@@ -11,7 +11,7 @@ from dibs.brokers.sql.gate import lines
 from dibs.brokers.sql.gate.numbers import Numbers
 from dibs.brokers.sql.gate.table import GateTable, Header, decode_keys
 from dibs.brokers.tables.connection import Connection
-from dibs.model.keys import MAX_RUNNING, Keys, Terms
+from dibs.model.keys import MAX_RUNNING, Terms
 
 
 class Candidate(NamedTuple):
@@ -21,14 +21,14 @@ class Candidate(NamedTuple):
     seq: int
     #: As `Keys.capacities`. Empty for an expired job, and for a stale row.
     capacities: dict[str, int]
+    rank: int = 0
+    #: None if it has no `fair` value.
+    turn: int | None = None
     #: Its limit's key and terms, only if a rate, a pause or an order can hold the job back.
     key: str = ""
     terms: Terms = Terms()
     #: It joined the order of its key when it was parked.
     is_listed: bool = False
-    rank: int = 0
-    #: None if it has no `fair` value.
-    turn: int | None = None
 
 
 class KeyUse:
@@ -40,7 +40,7 @@ class KeyUse:
         self._connection = connection
         self._gate = gate
         self._numbers = numbers
-        self._by_header: dict[Header, tuple[dict[str, int], str, Terms, bool] | None] = {}
+        self._running = numbers.declared | numbers.overrides
         self.reset(holders, now)
 
     def reset(self, holders: Iterable[Header], now: int) -> None:
@@ -62,17 +62,20 @@ class KeyUse:
 
     def candidate(self, queue: str, seq: int, header: Header, rank: int, turn: int | None) -> Candidate:
         """Describe a job of a line."""
-        if header not in self._by_header:
-            keys = decode_keys(header)
-            self._by_header[header] = None if keys is None else self._describe(keys)
-        if (found := self._by_header[header]) is None:
+        if (keys := decode_keys(header)) is None:
             return Candidate(queue, seq, {})
-        capacities, key, terms, is_listed = found
+        numbers, name = self._numbers, keys.limit
+        if name and (keys.rate or keys.is_ordered or numbers.has_pauses or name in numbers.with_terms):
+            terms = numbers.terms(keys)
+            capacities = keys.capacities({name: terms})
+            return Candidate(queue, seq, capacities, rank, turn, keys.limit_key, terms, keys.is_ordered)
         # A job without keys is its own key, so that concurrent claims can lock it and avoid it.
-        return Candidate(queue, seq, capacities or {f"#{seq}": 1}, key, terms, is_listed, rank, turn)
+        return Candidate(queue, seq, keys.capacities(self._running) or {f"#{seq}": 1}, rank, turn)
 
     def load(self, jobs: Sequence[Candidate]) -> None:
         """Read at once what `acquire` needs for these jobs."""
+        if not (jobs := [job for job in jobs if job.key]):
+            return
         self._load_paces(jobs)
         if keys := {job.key for job in jobs if job.terms.is_ordered}.difference(self._firsts):
             found = self._gate.order.firsts(self._connection, keys)
@@ -113,13 +116,6 @@ class KeyUse:
         for job in paced:
             self._start(job)
         return {job.key: pace for job in paced if (pace := self._paces[job.key]) is not None}
-
-    def _describe(self, keys: Keys) -> tuple[dict[str, int], str, Terms, bool]:
-        if not keys.limit:
-            return keys.capacities({}), "", Terms(), False
-        terms = self._numbers.terms(keys)
-        key = keys.limit_key if terms.rate or terms.is_ordered or self._numbers.has_pauses else ""
-        return keys.capacities({keys.limit: terms}), key, terms, keys.is_ordered
 
     def _load_paces(self, jobs: Sequence[Candidate]) -> None:
         paced = {job.key for job in jobs if job.key and (job.terms.rate or self._numbers.has_pauses)}

@@ -45,6 +45,8 @@ class Numbers(msgspec.Struct):
     #: The numbers and the rates that were set by hand.
     overrides: dict[str, int] = {}
     rates: dict[str, float] = {}
+    #: The limits that have more than a number.
+    with_terms: set[str] = set()
     #: A key of any limit may be paused. Otherwise only the keys with a rate have a pace.
     has_pauses: bool = False
 
@@ -61,6 +63,8 @@ def read(connection: Connection, prefix: str) -> Numbers:
     """Return what counts now."""
     found = Numbers()
     for worker, name, running, terms in connection.execute(_READ, (prefix,)):
+        if terms:
+            found.with_terms.add(name)
         if not name:
             found.has_pauses = True
         elif worker != _BY_HAND:
