@@ -2,9 +2,11 @@
 
 import math
 import signal
+from contextlib import closing
 
 import pytest
 
+from dibs import Dibs
 from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining
 from dibs.brokers.sql import pruner
 from dibs.outcome import Done
@@ -68,6 +70,33 @@ def test_an_idle_worker_gets_a_new_job_in_one_round_trip(postgres_world):
 
     assert len(receive(consumer, 1)) == 1
     assert connection.round_trips == before + 1
+
+
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+def test_a_step_of_a_chain_takes_nine_round_trips(postgres_world):
+    with closing(Dibs(postgres_world.url)) as app:
+        link = app.task(name="link", queue="a")(lambda value: value)
+        call = link.prepare(1)
+        for _ in range(11):
+            call = link.prepare(call.output)
+        app.enqueue_many([call])
+    consumer = postgres_world.open().consume(["a"], limit=2)
+    (delivery,) = consumer.receive(2)
+    consumer.run_in_background()
+    connection = consumer._thread._session.connection
+    costs, arrived = [], []
+
+    for _ in range(11):
+        before = connection.round_trips
+        consumer.settle([(delivery, Done(b"1"))])
+        until(lambda: arrived.extend(consumer.receive(2)) or arrived)  # a slot stays free, as in an idle worker
+        delivery = arrived.pop()
+        for _ in range(2):  # until the turn has ended, and any that follows from it
+            consumer._mailbox.wait(consumer._mailbox.post(), HOUR)
+        costs.append(connection.round_trips - before)
+
+    # Seven for the settle, one for the notifications and one for the claim. A new minute can add one.
+    assert costs.count(9) >= 9, costs
 
 
 def test_a_worker_has_one_connection_whatever_it_does(postgres_world, tmp_path):

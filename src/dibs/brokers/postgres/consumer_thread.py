@@ -159,6 +159,7 @@ class ConsumerThread:
         if not is_plain(self._requests.outcomes):
             self._record()
             self._polling.hurry()  # an outcome may have freed a key, or made a job ready
+            self._read_news()  # the settle's own notification names the queues, so the claim needs no look
         elif self._requests.notes:
             self._record()
         if not (room := mailbox.room) or not mailbox.is_in_background:
