@@ -58,6 +58,7 @@ SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text
 FROM dibs_peek_1(?1, ?2)
 """
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
+_TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"  # noqa: S608 -- of constants
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
 # Served by the primary keys.
@@ -101,18 +102,6 @@ _DELETE = f"""
 WITH gone AS (DELETE FROM dibs_states WHERE {{}} RETURNING *),
 calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)))
 {_REMOVED}"""  # noqa: S608
-# The plus sign rules out the indexes of the states.
-_TAKE_PENDING = f"""
-WITH gone AS (
-    DELETE FROM dibs_states
-    WHERE seq = ANY(ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY(?1)))
-        AND +state = 1 AND +due IN ({STALLED}, {PENDING})
-    RETURNING *),
-calls AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone)) RETURNING id),
-bodies AS (DELETE FROM dibs_bodies WHERE job = ANY(ARRAY(SELECT id FROM calls)))
-SELECT {rows.columns(rows.JobRow)}
-FROM gone, LATERAL (SELECT * FROM dibs_calls WHERE seq = gone.seq LIMIT 1) AS call ORDER BY gone.seq
-"""  # noqa: S608
 _CANCEL = f"""
 WITH gone AS (
     DELETE FROM dibs_states

@@ -130,3 +130,30 @@ BEGIN
         unfinished = known.unfinished + excluded.unfinished, pending = known.pending + excluded.pending;
     RETURN NULL;
 END $$;
+
+-- Deletes those of these jobs that are delayed until one of `dues`, and returns their rows. It is a function because
+-- planning the statement takes longer than running it. The plus sign rules out the indexes of the states.
+CREATE FUNCTION dibs_take_pending_1(ids text[], dues bigint[]) RETURNS TABLE (
+    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
+    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
+    properties text, error text, body bytea, queue text, state smallint, started bigint, ended bigint, worker text,
+    reason text, death_error text
+) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
+SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
+#variable_conflict use_column
+BEGIN
+    RETURN QUERY
+    WITH gone AS (
+        DELETE FROM dibs_states
+        WHERE seq = ANY (ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY (ids))) AND +state = 1 AND +due = ANY (dues)
+        RETURNING *),
+    calls AS (DELETE FROM dibs_calls WHERE seq = ANY (ARRAY(SELECT seq FROM gone)) RETURNING id),
+    bodies AS (DELETE FROM dibs_bodies WHERE job = ANY (ARRAY(SELECT id FROM calls)))
+    SELECT id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private, task,
+           content_type, headers, properties, error,
+           CASE WHEN length(body) > 0 THEN body
+                ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END,
+           queue, state, started, ended, worker, reason, death_error
+    FROM gone, LATERAL (SELECT * FROM dibs_calls WHERE seq = gone.seq LIMIT 1) AS call ORDER BY gone.seq;
+END $$;
