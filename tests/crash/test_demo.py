@@ -45,7 +45,7 @@ def figures(output: str) -> dict[str, str]:
 def assert_kept(ran):
     """A busy machine can break the demo's two limits of time, and nothing else."""
     is_slow = re.search(r"BROKEN: (kill to rerun|dispatch delay|, )+\.", ran.stdout) is not None
-    assert (ran.returncode, ran.stderr) == (4 if is_slow else 0, ""), ran.stdout + ran.stderr
+    assert (ran.returncode, ran.stderr) == (1 if is_slow else 0, ""), ran.stdout + ran.stderr
     assert is_slow or "All guarantees held." in ran.stdout
     assert figures(ran.stdout)["kill to rerun"] != "never"
 
