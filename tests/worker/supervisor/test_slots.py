@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -9,6 +11,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.supervisor.child import Child, ExecutorExit
@@ -545,3 +548,22 @@ class AnyLife(RuleBasedStateMachine):
 
 TestAnyLife = AnyLife.TestCase
 TestAnyLife.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
+
+
+def test_a_suspect_with_a_rate_goes_back_to_the_broker_and_finds_a_free_executor_at_its_next_start(monkeypatch):
+    slots, (child,) = make(4, 1)
+    limited, hourly = {"limit": "api", "running": 2}, {"limit": "web", "rate": 1, "per": 3_600_000}
+    slots.assign([delivery("a", headers={KEYS: limited}), delivery("b", headers={KEYS: hourly})])
+
+    ((held, outcome),) = bury(slots, child)
+
+    again = outcome.message
+    assert (held.message.id, again.attempt, again.crashes, again.is_suspect) == ("b", 1, 0, True)
+    quarantine = replace(slots)
+    finish(slots, quarantine, "a")
+    in_an_hour = time.monotonic() + 3600
+    monkeypatch.setattr("dibs.worker.supervisor.slots.time", SimpleNamespace(monotonic=lambda: in_an_hour))
+    slots.start_suspects()
+    assert slots.free == 0
+    assert slots.assign([Delivery(message=again, receipt="again")]) == []
+    assert quarantine.ids == ["b"]

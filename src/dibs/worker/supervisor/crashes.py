@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from dibs.brokers.pacing import interval_us
+from dibs.model.keys import read_keys
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, RetryIn, Run
 from dibs.worker.frames import TimerStarted
@@ -66,8 +68,19 @@ def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None
     if returns is None or message.is_suspect:
         return None  # a classic queue does not count returns, and most of its redeliveries are plain requeues
     if returns >= limits.suspect:
-        return RetryIn(_apart(), msgspec.structs.replace(message, is_suspect=True, returns=0, due=None))
+        return mark_suspect(delivery)
     return None
+
+
+def mark_suspect(delivery: Delivery) -> Outcome:
+    """Return the outcome that requeues a job as a suspect. This counts neither as an attempt nor as a crash."""
+    return RetryIn(_apart(), msgspec.structs.replace(delivery.message, is_suspect=True, returns=0, due=None))
+
+
+def rate_interval(delivery: Delivery) -> float:
+    """Return the seconds between two starts that the job's rate demands; 0 if it has no rate."""
+    keys = read_keys(delivery.message.headers)
+    return 0.0 if keys is None else interval_us(keys.own_terms) / 1e6
 
 
 def put_off(delivery: Delivery) -> Outcome:

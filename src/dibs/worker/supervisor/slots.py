@@ -10,7 +10,15 @@ from collections.abc import Collection, Iterable
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Outcome, Released
 from dibs.worker.supervisor.child import Child, ExecutorExit
-from dibs.worker.supervisor.crashes import KEPT_FREE, OF_DEATHS, judge_death, judge_return, put_off
+from dibs.worker.supervisor.crashes import (
+    KEPT_FREE,
+    OF_DEATHS,
+    judge_death,
+    judge_return,
+    mark_suspect,
+    put_off,
+    rate_interval,
+)
 
 Ended = tuple[Delivery, Outcome]
 
@@ -97,9 +105,13 @@ class Slots:
         for delivery in marked:  # last, because a suspect takes a whole executor
             if is_crowd or not self._start_alone(delivery):
                 ended.append((delivery, put_off(delivery)))
-                self._kept_until = time.monotonic() + KEPT_FREE
+                self._keep_free(delivery)
         self.start_suspects()
         return ended
+
+    def _keep_free(self, suspect: Delivery) -> None:
+        """Keep an executor free until a requeued suspect is back, which its rate may delay."""
+        self._kept_until = max(self._kept_until, time.monotonic() + KEPT_FREE + rate_interval(suspect))
 
     def _start_alone(self, delivery: Delivery) -> bool:
         """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
@@ -124,7 +136,8 @@ class Slots:
         """Remove a dead executor, and return the outcomes of its jobs as far as they are known.
 
         A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A job with a
-        cancel request is always cancelled.
+        cancel request is always cancelled. A suspect with a rate is requeued, because only the broker can grant
+        another start.
         """
         self.children.remove(child)
         held = child.take_all()
@@ -136,7 +149,12 @@ class Slots:
             return [
                 (delivery, judge_death(delivery, death, child.run_of(number))) for number, delivery in held.items()
             ]
-        self._suspects.extend(delivery for number, delivery in held.items() if number not in cancelled)
+        for delivery in (delivery for number, delivery in held.items() if number not in cancelled):
+            if rate_interval(delivery):
+                ended.append((delivery, mark_suspect(delivery)))
+                self._keep_free(delivery)
+            else:
+                self._suspects.append(delivery)
         return ended
 
     def take_suspects(self, receipts: Collection[object]) -> list[Delivery]:

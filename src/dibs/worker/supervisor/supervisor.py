@@ -406,7 +406,9 @@ class Supervisor:
             self._collector.end(number)
         runs = [child.run_of(number) for number in child.running]
         ended = self._slots.bury(child, death)
-        judged = {delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released)}
+        judged = {
+            delivery.receipt for delivery, outcome in ended if not isinstance(outcome, Released) and outcome.run
+        }
         for delivery, run in zip(held, runs, strict=True):
             if delivery.receipt not in judged:
                 self._client.interrupt(delivery, run)
