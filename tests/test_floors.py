@@ -31,6 +31,8 @@ FLOORS = {
     "dibs.brokers.schedules": 1,
     "dibs.brokers.gate": 1,
     "dibs.brokers.pacing": 1,
+    "dibs.brokers.lines": 1,
+    "dibs.brokers.orders": 1,
     "dibs.brokers.waitlist": 1,
     "dibs.brokers.move_contract": 1,
     "dibs.brokers.rabbitmq_options": 1,
