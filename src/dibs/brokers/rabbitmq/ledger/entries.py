@@ -210,7 +210,7 @@ class LimitSet(msgspec.Struct, frozen=True, tag=31, array_like=True):
     running: int | None
 
 
-class RateSet(msgspec.Struct, frozen=True, tag=34, array_like=True):
+class RateSet(msgspec.Struct, frozen=True, tag=32, array_like=True):
     """In `dibs.control`: a limit's rate was set by hand, or reset to None. The last entry counts."""
 
     name: str
