@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from dibs.brokers import waitlist
-from dibs.brokers.lines import Ticket
+from dibs.brokers.lines import LANE, Ticket
 from dibs.brokers.waitlist import Limits, Waitlist
 from dibs.model.keys import Keys
 
@@ -64,3 +64,55 @@ def test_it_offers_the_best_ticket_that_may_start(seed, monkeypatch):
                     held.append(best.keys)
                     line.hold(best.keys)
                     line.remove(tickets.pop(best.token).token)
+
+
+def add_fair(line, tenants, *, first=0, queue="x", **keys):
+    for place, tenant in enumerate(tenants, first):
+        fair = "" if tenant == "-" else tenant
+        line.add(Ticket(token=f"{tenant}{place}", queue=queue, keys=Keys(fair=fair, **keys), priority=4, place=place))
+
+
+def start(line, count, lanes=("x",)):
+    """Run tickets one by one, and return their tenants."""
+    tenants = ""
+    for _ in range(count):
+        ticket = line.peek_any(lanes, 0)
+        line.rotation.start(ticket, ticket.queue)
+        line.remove(ticket.token)
+        tenants += ticket.token[0]
+    return tenants
+
+
+def test_blocked_and_cancelled_jobs_neither_cost_nor_save_turns():
+    line = Waitlist(always_open)
+    line.hold(Keys(limit="api"))
+    add_fair(line, "a" * 20 + "-" * 20, limit="api")
+    add_fair(line, "b" * 20, first=40)
+    assert start(line, 10) == "b" * 10
+
+    for place in range(20, 40):
+        line.remove(f"-{place}")
+    add_fair(line, "--", first=60)
+    line.free(Keys(limit="api"))
+
+    assert start(line, 8) == "a-" + "ab-" + "aba"  # one overdue turn each, then full rounds
+
+
+def test_the_lanes_of_a_queue_share_the_turns_and_age_decides_between_queues():
+    line = Waitlist(always_open)
+    add_fair(line, "cc", queue="y")
+    add_fair(line, "aaa", first=2)
+    add_fair(line, "bb", first=5, queue=f"x{LANE}flows")
+
+    assert start(line, 7, ["x", f"x{LANE}flows", "y"]) == "ccababa"
+
+
+def test_tenants_without_jobs_are_forgotten(monkeypatch):
+    monkeypatch.setattr(waitlist, "_SLACK", 10)
+    line = Waitlist(always_open)
+
+    for number in range(200):
+        add_fair(line, [f"{number:x}"])
+        start(line, 1)
+
+    assert len(line.rotation._turns) <= 11

@@ -1,13 +1,17 @@
 """Adds the log of flows to the simulated server."""
 
+from msgspec.structs import replace
+
 from dibs.brokers.flows import records
-from dibs.brokers.rabbitmq.gate.protocol import Offer
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Ended, Replayed
 from dibs.brokers.rabbitmq.ledger.history import JobHistory
+from dibs.brokers.rabbitmq.queues import flow_outcomes
 from dibs.brokers.rabbitmq.queues.flow_batch import REPLAY_STEP, advance
-from dibs.model.flows import Stencil, with_membership
+from dibs.brokers.rabbitmq.queues.held import GatedReceipt, key_of
+from dibs.model.flows import Stencil, membership_of, with_membership
 from dibs.model.message import Message
-from tests.brokers.rabbitmq.gate.simulation import Queue, Server, Worker
+from dibs.outcome import RetryIn
+from tests.brokers.rabbitmq.gate.simulation import Queue, Server, Worker, transmit
 
 
 def member(job_id, inputs=(), *, flow="flow", version=1, delay=0, padding="", **fields):
@@ -20,10 +24,16 @@ def member(job_id, inputs=(), *, flow="flow", version=1, delay=0, padding="", **
 
 
 class FlowWorker(Worker):
-    def report(self):
-        report = self.worker_state.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes, flows=True))
-        self.server.reports.ready.append(report)
-        self.worker_state.confirm(report)
+    def offer(self):
+        return replace(super().offer(), flows=True)
+
+    def store_retry(self, job):
+        if membership_of(job.message.headers) is None:
+            super().store_retry(job)
+            return
+        receipt = GatedReceipt(key_of(job.message, job.token), job.position)
+        outcome = RetryIn(0, job.message.after_failure(""))
+        self.server.write(*flow_outcomes.prepare(receipt, job.message, outcome, "worker").records)
 
     def message(self, job_id):
         return next(job.message for job in self.jobs.values() if job.message.id == job_id)
@@ -31,7 +41,8 @@ class FlowWorker(Worker):
     def record(self, state="done", result=b"1"):
         """Store the ends of its jobs in the log, without reporting them."""
         for job in self.jobs.values():
-            self.server.write(records.ended(job.message, state, self.server.now, result=result))
+            if membership_of(job.message.headers) is not None:
+                self.server.write(records.ended(job.message, state, self.server.now, result=result))
 
     def finish(self, state="done", result=b"1"):
         self.record(state, result)
@@ -89,9 +100,9 @@ class FlowServer(Server):
         if self.owner.reads_jobs and not self._is_subscribed:
             self._is_subscribed = True
             flows.log.request_marker()
-        while self._is_subscribed and self.log.ready and len(self.log.held) < self.prefetch:
+        while self._is_subscribed and self.log.ready and not self.log.is_slow and len(self.log.held) < self.prefetch:
             content, (_, tag) = self.log.deliver()
-            flows.on_log(tag + 1, content)
+            flows.on_log(tag + 1, content if isinstance(content, bytes) else transmit(content))
 
         def step_with_flows(now, is_full):
             nonlocal count

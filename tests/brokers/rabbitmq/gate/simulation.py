@@ -3,13 +3,15 @@
 import itertools
 from collections import deque
 
-from dibs.brokers.rabbitmq.gate import backlog
+import msgspec
+
+from dibs.brokers.rabbitmq.gate import backlog, protocol
 from dibs.brokers.rabbitmq.gate.leader_state import LeaderState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
 from dibs.brokers.rabbitmq.gate.worker_state import WorkerState
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Merged
-from dibs.brokers.rabbitmq.queues.stamp import Stamp
+from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_stamp
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import Message
 
@@ -17,9 +19,15 @@ LIMITED, UNIQUE, SKIPPING = Keys(limit="api"), Keys(unique="aa"), Keys(unique="b
 MAX_SILENCE = 60
 
 
+def transmit(signal):
+    return protocol.decode(msgspec.msgpack.encode(signal))
+
+
 class Queue:
     def __init__(self):
         self.ready, self.held = deque(), {}
+        #: Its deliveries lag behind those of the other queues.
+        self.is_slow = False
         self._tags = itertools.count()
 
     def __len__(self):
@@ -42,6 +50,8 @@ class Worker:
         self.jobs = {}
         self.is_frozen = False
         self.orders = []
+        #: The limits that it declares.
+        self.terms = {}
         self.connect()
 
     @property
@@ -57,9 +67,16 @@ class Worker:
     def disconnect(self):
         del self.server.workers[self.worker_state.inbox]
 
+    def offer(self):
+        limits = {name: terms.running for name, terms in self.terms.items()}
+        room = self.slots - len(self.jobs)
+        return Offer(
+            ["q"], room, limits, declared=hash(tuple(self.terms.items())), takes=self.takes, terms=self.terms
+        )
+
     def report(self):
-        report = self.worker_state.report(Offer(["q"], self.slots - len(self.jobs), takes=self.takes))
-        self.server.reports.ready.append(report)
+        report = self.worker_state.report(self.offer())
+        self.server.reports.ready.append(transmit(report))
         self.worker_state.confirm(report)
 
     def read(self):
@@ -78,6 +95,22 @@ class Worker:
             token, job = self.jobs.popitem()
             self.worker_state.end(token)
             self.server.done.append(job.message.id)
+        self.report()
+
+    def store_retry(self, job):
+        stamp = new_stamp("q", retried=job.token, position=job.position)
+        self.server.jobs.ready.append((job.message.after_failure(""), stamp))
+
+    def retry(self):
+        while self.jobs:
+            token, job = self.jobs.popitem()
+            self.store_retry(job)
+            self.worker_state.end(token, keeps_place=job.position > 0)
+        self.report()
+
+    def pause(self, duration):
+        for token in self.jobs:
+            self.worker_state.pause(token, duration, self.server.now)
         self.report()
 
 
@@ -127,7 +160,8 @@ class Server:
         owner = self.owner
         while self.reports.ready:
             owner.on_report(*self.reports.deliver())
-        while self.jobs.ready and owner.reads_jobs and len(self.jobs.held) < backlog.MAX_JOBS:
+        reads_jobs = owner.reads_jobs and not self.jobs.is_slow
+        while self.jobs.ready and reads_jobs and len(self.jobs.held) < backlog.MAX_JOBS:
             message, receipt = self.jobs.deliver()
             owner.on_job(*message, receipt) if isinstance(message, tuple) else owner.on_notice(message, receipt)
         step = owner.step(self.now, is_full=len(self.jobs.held) >= backlog.MAX_JOBS)
@@ -158,6 +192,10 @@ class Server:
                     break
             else:
                 raise AssertionError("the owner never comes to rest")
+
+    def wait(self, duration):
+        self.now += duration
+        self.run()
 
     def drain(self):
         self.run(1)
