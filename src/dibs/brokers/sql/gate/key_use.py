@@ -40,7 +40,7 @@ class KeyUse:
         self._connection = connection
         self._gate = gate
         self._numbers = numbers
-        self._running = numbers.declared | numbers.overrides
+        self._running = {**numbers.declared, **numbers.overrides}
         self.reset(holders, now)
 
     def reset(self, holders: Iterable[Header], now: int) -> None:
