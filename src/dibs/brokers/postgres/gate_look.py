@@ -5,12 +5,13 @@ Each scan starts at a bookmark from the previous look, so an old snapshot does n
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, TypeVar
 
 import msgspec
 
 from dibs.brokers.sql.gate import lines, numbers
-from dibs.brokers.sql.gate.table import InLine
+from dibs.brokers.sql.gate.table import InLine, decode_keys
 from dibs.brokers.tables.connection import Connection
 
 #: The most jobs of a key's line that a look reads. Such a line usually has room for few.
@@ -26,6 +27,7 @@ _PAGE = "SELECT CAST(dibs_line_1(?, ?, ?, ?, ?, ?) AS text)"
 _WOKEN = "SELECT CAST(dibs_woken_lines_1(?, ?, ?, ?, ?, ?) AS text)"
 _HOLDERS = "SELECT CAST(dibs_holders_1(?, ?) AS text)"
 
+_T = TypeVar("_T")
 #: Each job's turn or 0, its `seq`, whether this is not its own queue, and its keys.
 _Page = list[tuple[int, int, bool, str | None]]
 #: Each job's `seq` and keys.
@@ -89,6 +91,9 @@ class Looks:
         self._prefix = ""
         self._wanted = 1
         self._look: Look | None = None
+        #: For `read_ahead`: the pages that were begun since the look, and what each reader has returned, by key.
+        self._pages: list[_Page] = []
+        self._ahead: dict[object, dict[str, Any]] = {}
         #: As they were at the last look.
         self.numbers = numbers.Numbers()
 
@@ -104,12 +109,18 @@ class Looks:
 
     def take(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
         """Take a new look. See `GateTable.look`."""
-        self._queues, self._prefix, self._wanted, self._look = list(queues), prefix, min(wanted, _MOST), None
+        self._queues, self._prefix, self._wanted = list(queues), prefix, min(wanted, _MOST)
+        self.discard()
         self.read(connection)
 
     def discard(self) -> None:
         """Forget the last look, because a write has changed the lines."""
         self._look = None
+        self.discard_keys()
+
+    def discard_keys(self) -> None:
+        """Forget what `read_ahead` has read, because keys were locked."""
+        self._pages, self._ahead = [], {}
 
     def read(self, connection: Connection) -> Look:
         """Return the last look, or take it again if it was discarded."""
@@ -125,6 +136,17 @@ class Looks:
                 for name, queue in look.queues.items():
                     self._bookmarks[name], self._checks[name] = _to_bookmark(look.snapshot, queue), 0
         return self._look
+
+    def read_ahead(
+        self, connection: Connection, keys: Collection[str], read: Callable[[Connection, set[str]], Mapping[str, _T]]
+    ) -> dict[str, _T]:
+        """Call `read` for these keys and those of the jobs nearby. A claim asks for one key after the other."""
+        known = self._ahead.setdefault(read, {})
+        if not known.keys() >= set(keys):
+            nearby = {each.limit_key for page in self._pages for job in page if (each := decode_keys(job[-1]))}
+            missing = nearby.union(keys).difference(known)
+            known |= dict.fromkeys(missing) | dict(read(connection, missing))
+        return {key: known[key] for key in keys if known[key] is not None}
 
     def read_holders(self, connection: Connection) -> list[str]:
         """Return the keys of the jobs that hold theirs now."""
@@ -146,6 +168,7 @@ class Looks:
         _, line, rank = part
         size = self._size(line)
         while True:
+            self._pages.append(page)
             yield from ((-rank, *job) for job in page)
             if len(page) < size:
                 return

@@ -175,6 +175,7 @@ class PostgresGateTable(GateTable):
     def lock_keys(self, connection: Connection, keys: Collection[str]) -> Locked:
         """See `GateTable.lock_keys`. The holders are read by a later statement, whose snapshot follows the locks."""
         busy = connection.execute(_TRY_KEYS, (list(keys),))
+        self.looks.discard_keys()
         holders = self.looks.read_holders(connection)
         return Locked({key for (key,) in busy}, [*holders])
 

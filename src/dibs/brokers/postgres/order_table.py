@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from dibs.brokers.postgres.gate_look import Looks
-from dibs.brokers.sql.gate.order_table import OrderTable
+from dibs.brokers.sql.gate.order_table import First, OrderTable, firsts
 from dibs.brokers.tables.connection import Connection
 
 _JOIN = "SELECT dibs_join_order_1(?, ?, ?)"
@@ -33,6 +33,10 @@ class PostgresOrderTable(OrderTable):
     def leave(self, connection: Connection, ids: Collection[str]) -> set[str]:
         """See `OrderTable.leave`. It waits for other transactions that look for the next job of these keys."""
         return {key for (key,) in connection.execute(_LEAVE, (list(ids),))}
+
+    def firsts(self, connection: Connection, keys: Collection[str]) -> dict[str, First]:
+        """See `OrderTable.firsts`."""
+        return self._looks.read_ahead(connection, keys, firsts)
 
     def release_firsts(self, connection: Connection, keys: Collection[str]) -> list[str]:
         """See `OrderTable.release_firsts`."""

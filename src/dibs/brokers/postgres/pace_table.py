@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 
 from dibs.brokers.pacing import Pace
 from dibs.brokers.postgres.gate_look import Looks
-from dibs.brokers.sql.gate import lines
+from dibs.brokers.sql.gate import lines, pace_table
 from dibs.brokers.sql.gate.numbers import Numbers
 from dibs.brokers.sql.gate.pace_table import PaceTable
 from dibs.brokers.tables.connection import Connection
@@ -42,6 +42,10 @@ class PostgresPaceTable(PaceTable):
         #: The terms under which this connection has set timers.
         self._timed_under: Numbers | None = None
 
+    def read(self, connection: Connection, keys: Collection[str]) -> dict[str, Pace]:
+        """See `PaceTable.read`."""
+        return self._looks.read_ahead(connection, keys, pace_table.read)
+
     def store(self, connection: Connection, paces: Mapping[str, Pace]) -> None:
         """See `PaceTable.store`."""
         rows = [(key, each.noted_at, each.free_at_us, each.paused_until, each.idle_at) for key, each in paces.items()]
@@ -50,6 +54,7 @@ class PostgresPaceTable(PaceTable):
     def pause(self, connection: Connection, durations: Mapping[str, int], now: int, prefix: str) -> None:
         """See `PaceTable.pause`. It waits for the claims that have locked these keys."""
         connection.execute(_AWAIT_KEYS, (list(durations),))
+        self._looks.discard_keys()
         super().pause(connection, durations, now, prefix)
 
     def forget(self, connection: Connection, keys: Collection[str]) -> None:
