@@ -91,6 +91,8 @@ class Looks:
         self._prefix = ""
         self._wanted = 1
         self._look: Look | None = None
+        #: By `seq`, the keys of the jobs in the lines that were read since `take`.
+        self._keys: dict[int, str | None] = {}
         #: For `read_ahead`: the pages that were begun since the look, and what each reader has returned, by key.
         self._pages: list[_Page] = []
         self._ahead: dict[object, dict[str, Any]] = {}
@@ -110,6 +112,7 @@ class Looks:
     def take(self, connection: Connection, queues: Collection[str], prefix: str, wanted: int) -> None:
         """Take a new look. See `GateTable.look`."""
         self._queues, self._prefix, self._wanted = list(queues), prefix, min(wanted, _MOST)
+        self._keys = {}
         self.discard()
         self.read(connection)
 
@@ -161,6 +164,11 @@ class Looks:
         values = queue, timers.first_wake, now, future, most, self._size("key")
         return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
 
+    def limits_of_unique(self, seqs: Collection[int]) -> dict[int, tuple[str, str]]:
+        """Return the limit and its `by` that each unique job among these had in its line."""
+        found = ((seq, decode_keys(self._keys.get(seq))) for seq in seqs)
+        return {seq: (keys.limit, keys.by) for seq, keys in found if keys and keys.unique}
+
     def follow(
         self, connection: Connection, part: tuple[str, str, int], page: _Page, wanted: int
     ) -> Iterator[InLine]:
@@ -169,6 +177,7 @@ class Looks:
         size = self._size(line)
         while True:
             self._pages.append(page)
+            self._keys |= {seq: keys for _, seq, _, keys in page}
             yield from ((-rank, *job) for job in page)
             if len(page) < size:
                 return

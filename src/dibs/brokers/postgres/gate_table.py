@@ -48,7 +48,7 @@ _TRY_KEYS = "SELECT * FROM dibs_try_keys_1(?)"
 _MOVE = "SELECT dibs_move_parked_1(?, ?)"
 _HOLD_BACK = "SELECT dibs_hold_back_1(?, ?)"
 _REMOVE_STALE = "SELECT dibs_remove_stale_1(?)"
-_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?)"  # noqa: S608 -- of constants
+_HOLD = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_hold_parked_1(?, ?, ?, ?, ?)"  # noqa: S608 -- of constants
 _MAKE_DURABLE = "SELECT set_config('synchronous_commit', 'on', true)"
 
 
@@ -194,8 +194,9 @@ class PostgresGateTable(GateTable):
         self, connection: Connection, seqs: Sequence[int], queue: str, receipt: int, now: int
     ) -> list[rows.ClaimedRow]:
         """See `GateTable.hold`."""
+        limits = _to_json(self.looks.limits_of_unique(seqs))
         self.looks.discard()
-        held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now)))
+        held = starmap(rows.ClaimedRow, connection.execute(_HOLD, (seqs, queue, receipt, now, limits)))
         return [rows.shift(row, -self._clock.skew) for row in held]
 
     def make_durable(self, connection: Connection) -> None:
@@ -205,7 +206,10 @@ class PostgresGateTable(GateTable):
 
 def _to_jobs(found: Iterable[Any]) -> Iterator[GatedJob]:
     """Do as `to_jobs` for rows of `dibs_gated_job_1`."""
-    return to_jobs(row[:-1] for row in found)
+    for *row, last_call in found:
+        for job in to_jobs([row]):
+            job.last_call = last_call
+            yield job
 
 
 def _to_json(value: object) -> str:

@@ -74,6 +74,14 @@ CREATE TABLE dibs_schedulers (namespace text COLLATE "C" PRIMARY KEY, joined big
 CREATE FUNCTION dibs_keys_1(headers text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN (replace(headers, chr(92) || 'u0000', chr(92) || 'ufffd')::json -> 'dibs-keys')::text;
 
+-- The [limit, by] in the JSON of a job's keys.
+CREATE FUNCTION dibs_limit_1(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    found_keys jsonb := replace(keys, chr(92) || 'u0000', chr(92) || 'ufffd');
+BEGIN
+    RETURN jsonb_build_array(coalesce(found_keys ->> 'limit', ''), coalesce(found_keys ->> 'by', ''));
+END $$;
+
 -- Lists calls that a caller's transaction has stored as parked jobs, for a worker to merge. It reads and locks nothing.
 CREATE FUNCTION dibs_arrive_1(seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -405,8 +413,10 @@ EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
 END $$;
 
 -- Starts those of these jobs that are still parked, and due or expired. An expired job holds no keys.
-CREATE FUNCTION dibs_hold_parked_1(seqs bigint[], q text, new_receipt bigint, moment bigint) RETURNS SETOF dibs_jobs
-LANGUAGE plpgsql
+-- A debounced call can give a job another limit key, which the claim has not checked. So `limits` has the [limit, by]
+-- that the claim saw, by seq.
+CREATE FUNCTION dibs_hold_parked_1(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
+RETURNS SETOF dibs_jobs LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -430,7 +440,9 @@ BEGIN
         SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due - 32503680000000, 0),
             xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
             unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
-        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired)) RETURNING seq)
+        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
+            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_1(keys))
+        RETURNING seq)
     SELECT array_agg(seq) INTO held FROM started_jobs;
     PERFORM dibs_remove_stale_1(seqs);
     RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (

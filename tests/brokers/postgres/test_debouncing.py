@@ -1,0 +1,42 @@
+"""Debounced calls while several transactions run at once. The conformance suite holds their rules."""
+
+import pytest
+
+from dibs import Limit, Unique
+from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
+from tests.support.waiting import receive
+
+AT_ONCE = Unique(by="key", debounce=0.001)
+
+
+@pytest.mark.parametrize("calls", ["td", "tdd", "dtd", "dt", "dtt"])
+def test_the_last_call_wins_whether_it_is_direct_or_in_a_transaction(open_shop, postgres_world, calls):
+    shop = open_shop()
+    index = shop.task("index", unique=AT_ONCE)
+    texts = [str(number) * 20_000 for number in range(len(calls))]
+
+    with postgres_world.connect(autocommit=False) as caller:
+        for kind, text in zip(calls, texts, strict=True):
+            call = index.using(tags={"text": text[0]}).prepare(1, text)
+            job, *_ = shop.app.enqueue_in(caller, [call]) if kind == "t" else shop.app.enqueue_many([call])
+            caller.commit()
+
+    assert shop.start_next().json()["args"] == [1, texts[-1]]
+    assert postgres_world.sql("SELECT job, text FROM dibs.dibs_tags") == [(job.info().id, texts[-1][0].encode())]
+    assert postgres_world.sql("SELECT job FROM dibs.dibs_bodies") == [(job.info().id,)]
+
+
+def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_key(open_shop, race):
+    shop = open_shop()
+    overdue = Unique(by="key", debounce=0.001, max_wait=0.001)
+    index = shop.task("index", unique=overdue, limit=Limit("api", running=1).by("note"))
+    shop.start(holder := index.enqueue(1, "full"))
+    job = index.enqueue(2, "free")
+    shop.until(lambda: job.status() == "ready")
+
+    with race.stopped(lambda: receive(shop.consumer, 1, within=0.05), before="hold") as claim:
+        index.enqueue(2, "full")
+
+    assert claim.result() == []
+    shop.end(holder)
+    assert shop.start(job)
