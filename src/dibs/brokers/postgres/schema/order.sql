@@ -2,6 +2,7 @@
 --
 -- A transaction that ends a job holds its key's lock while it looks for the next job. So does a claim that moves jobs
 -- behind the first, so one of the two sees the other's change. Producers take no lock. The keys share 256 locks.
+-- "coalesce(line, '')" keeps the planner from reading all of dibs_waiting_line.
 
 -- The unfinished jobs of ordered keys.
 CREATE TABLE dibs_order (
@@ -20,14 +21,14 @@ BEGIN
     INSERT INTO dibs_order (limit_key, position, job) SELECT * FROM unnest(keys, seqs, ids) ON CONFLICT DO NOTHING;
 END $$;
 
--- A job that comes back from a run stays first, also if a transaction has committed an older job meanwhile.
+-- A job that comes back from a failed or lost run stays first, also if a transaction has committed an older job meanwhile.
 CREATE FUNCTION dibs_join_order_1(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
     UPDATE dibs_order SET position = position - (1::bigint << 62)
     WHERE job = ANY (ids) AND position + 0 > 0 AND (
-        SELECT seq <> position OR lane & 1 = 1 OR returns > 0 FROM dibs_states
+        SELECT seq <> position OR returns > 0 FROM dibs_states
         WHERE seq = (SELECT seq FROM dibs_calls WHERE id = job));
     PERFORM dibs_arrive_in_order_1(keys, seqs, ids);
 END $$;
@@ -76,7 +77,8 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 SET jit = off AS $$
 BEGIN
     RETURN QUERY
-    SELECT key, seq, job::text, (SELECT true FROM dibs_waiting WHERE place = seq AND line || '' = chr(2) || key LIMIT 1) IS NOT NULL
+    SELECT key, seq, job::text,
+           (SELECT true FROM dibs_waiting WHERE place = seq AND coalesce(line, '') = chr(2) || key LIMIT 1) IS NOT NULL
     FROM unnest(keys) AS key, LATERAL (
         SELECT seq, job FROM dibs_order, LATERAL (
             SELECT seq FROM dibs_states
@@ -93,7 +95,7 @@ BEGIN
     RETURN QUERY
     UPDATE dibs_waiting SET line = CASE WHEN turn IS NULL THEN '' ELSE chr(3) END, xid = pg_current_xact_id()
     WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM dibs_waiting WHERE place = ANY (seqs) AND ascii(line) = 2 FOR UPDATE SKIP LOCKED))
+        SELECT ctid FROM dibs_waiting WHERE place = ANY (seqs) AND ascii(coalesce(line, '')) = 2 FOR UPDATE SKIP LOCKED))
     RETURNING of_queue::text;
 END $$;
 

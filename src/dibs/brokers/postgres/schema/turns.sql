@@ -27,7 +27,7 @@ CREATE FUNCTION dibs_turns_of_1(seqs bigint[]) RETURNS SETOF dibs_waiting LANGUA
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM dibs_waiting WHERE place = ANY (seqs) AND turn + 0 IS NOT NULL;
+    RETURN QUERY SELECT * FROM dibs_waiting WHERE place = ANY (seqs) AND num_nulls(turn) = 0;
 END $$;
 
 CREATE FUNCTION dibs_assign_turns_1(turns bigint[], seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql
