@@ -20,6 +20,7 @@ from dibs.brokers.sql.settlement import Settled
 from dibs.errors import BrokerUnavailable, ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.schedules.members import Member
 
@@ -61,7 +62,7 @@ class PostgresConsumer:
         """See `Consumer.run_in_background`."""
         self._mailbox.is_in_background = True
 
-    def declare_limits(self, limits: Mapping[str, int]) -> None:
+    def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """See `Consumer.declare_limits`."""
         self._mailbox.limits = dict(limits)
         self._wait(self._mailbox.post())

@@ -25,6 +25,7 @@ from dibs.brokers.sql.settlement import Receipt, is_plain
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
+from dibs.model.keys import Declared
 from dibs.system.polling import poll_for
 
 _LOG = logging.getLogger("dibs.postgres")
@@ -60,7 +61,7 @@ class ConsumerThread:
         self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         self._session = self._connect_first()
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
-        self._limits: Mapping[str, int] | None = None
+        self._limits: Mapping[str, Declared] | None = None
         self._status: WorkerInfo | None = None
         self._scheduler: SqlScheduler | None = None
         self._thread = threading.Thread(target=self._run, name="dibs-postgres-consumer", daemon=True)

@@ -17,6 +17,7 @@ from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.keys import Declared
 from dibs.model.message import Delivery
 from dibs.outcome import Outcome, Released
 from dibs.schedules.members import Member
@@ -41,7 +42,7 @@ class Mailbox:
 
     def __init__(self) -> None:
         # Written by the owner. Each new connection needs them again.
-        self.limits: Mapping[str, int] | None = None
+        self.limits: Mapping[str, Declared] | None = None
         self.member: Member | None = None
         self.status: WorkerInfo | None = None
         #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.
