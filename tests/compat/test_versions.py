@@ -5,6 +5,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -65,7 +66,9 @@ def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, rel
     released = old.python("-m", "tests.interface").splitlines()
 
     assert "site-packages" in old.python("-c", "import dibs; print(dibs.__file__)")
-    assert set(released) - set((ROOT / "tests/interface.txt").read_text().splitlines()) == set()
+    listed = (ROOT / "tests/interface.txt").read_text().splitlines()
+    now_optional = {re.sub(r"=None\b", "", line) for line in listed}  # a required parameter may gain a default
+    assert set(released) - {*listed, *now_optional} == set()
 
 
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
