@@ -1,6 +1,7 @@
 """Lists the public interface, one fact a line: `python -m tests.interface > tests/interface.txt`.
 
-An addition adds lines, and changes none except to give a parameter a default. Each released version runs this file too.
+An addition adds lines, and changes none except to give a parameter a default.
+Each released version runs this file too.
 """
 
 import argparse
