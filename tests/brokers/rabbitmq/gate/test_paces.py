@@ -156,6 +156,26 @@ def test_declined_jobs_give_their_starts_back(server, is_owner_replaced):
     assert worker.ids == ["a", "b"]
 
 
+@pytest.mark.parametrize(
+    ("steps", "opens"),
+    [("a b -a", 1), ("a b c -a -b", 1), ("a b -a . c -b", 1.5), ("a . b -a", 1.5), ("a b . c -b -a", 1.5)],
+)
+def test_a_declined_job_gives_its_start_back_as_far_as_later_starts_allow(steps, opens):
+    """A letter starts a job, a minus declines it, and a dot is half an hour."""
+    book, terms, now = pace_book.PaceBook("owner"), replace(SLOW.own_terms, burst=3), 0
+    book.advance(now, is_log_read=True, is_log_expected=True)
+
+    for step in steps.split():
+        if step == ".":
+            now += HOUR // 2
+        elif step.startswith("-"):
+            book.take_back([step[1]])
+        else:
+            book.start(step, SLOW, terms, now)
+
+    assert book.find(SLOW, terms).idle_at == opens * HOUR
+
+
 def test_a_raised_rate_applies_to_a_key_that_waits(server):
     worker = server.worker(9)
     enqueue(server, "abc", SLOW)

@@ -10,6 +10,9 @@ import logging
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
+import msgspec
+from msgspec.structs import replace
+
 from dibs.brokers import pacing
 from dibs.brokers.pacing import Pace
 from dibs.brokers.rabbitmq.gate.protocol import KeyPause, Paces
@@ -28,6 +31,17 @@ _PAGE = 400
 _IDLE = Pace(0)
 
 
+class _Start(msgspec.Struct, gc=False):
+    """A start that a worker may still decline."""
+
+    key: str
+    before: Pace | None
+    after: Pace
+    interval_us: int
+    #: The `free_at_us` of `after`, less what earlier starts have given back since.
+    end_us: int
+
+
 class PaceBook:
     """One term. No limited job starts before `advance` has been told that the log is read or unavailable."""
 
@@ -44,8 +58,8 @@ class PaceBook:
         self._inherited: Paces | None = Paces(owner, {}, {})
         self._unlogged = Paces(owner, {}, {})
         self._pauses: list[KeyPause] = []
-        #: The key of each start that a worker may still decline, with its pace before and after. By token.
-        self._starts: dict[str, tuple[str, Pace | None, Pace]] = {}
+        #: By token.
+        self._starts: dict[str, _Start] = {}
         self._opened_at: int | None = None
         self._swept_at = self._swept_keys = 0
         self._has_warned = False
@@ -110,22 +124,26 @@ class PaceBook:
         """Count the start of a job whose limit has a rate."""
         key, after = keys.limit_key, pacing.after_start(self.find(keys, terms), terms, now)
         if after is not None:
-            self._starts[token] = key, self._paces.get(key), after
+            self._starts[token] = _Start(
+                key, self._paces.get(key), after, pacing.interval_us(terms), after.free_at_us
+            )
             self._set(key, after, is_durable=_is_slow(terms))
             if not _is_slow(terms) and self._fast.get(keys.limit) != terms:
                 self._fast[keys.limit] = self._unlogged.fast[keys.limit] = terms
 
     def take_back(self, tokens: Iterable[str]) -> None:
-        """Undo the starts of declined jobs, as far as no later start or pause of their keys remains."""
-        starts = [self._starts.pop(token) for token in tokens if token in self._starts]
-        for key, before, after in sorted(starts, key=lambda start: -start[2].free_at_us):
-            if self._paces.get(key) is after:
-                if key in self._durable:
-                    self._unlogged.keys[key] = before or _IDLE
-                if before is None:
-                    del self._paces[key]
-                else:
-                    self._paces[key] = before
+        """Undo the starts of declined jobs, as far as the later starts of their keys allow."""
+        for token in sorted(self._starts.keys() & tokens, key=lambda token: -self._starts[token].end_us):
+            start = self._starts.pop(token)
+            if (pace := self._paces.get(start.key)) is None or pace.free_at_us < start.end_us:
+                continue
+            undone = start.before if pace is start.after else self._close_gap(pace, start)
+            if start.key in self._durable:
+                self._unlogged.keys[start.key] = undone or _IDLE
+            if undone is None:
+                del self._paces[start.key]
+            else:
+                self._paces[start.key] = undone
 
     def forget_key(self, key: str) -> None:
         """Open a key whose limit is outdated. See `pacing.drops_limit`."""
@@ -152,6 +170,14 @@ class PaceBook:
         in_use = {*map(_limit_of, self._paces), *self._assumed}
         self._fast = {name: terms for name, terms in self._fast.items() if name in in_use}
         return self._split({key: self._paces[key] for key in self._durable}, dict(self._fast))
+
+    def _close_gap(self, pace: Pace, declined: _Start) -> Pace:
+        """Move the later starts of a key forward into a declined one's interval, but not before their own time."""
+        gain = max(0, min(declined.interval_us, declined.end_us - pace.noted_at * 1000))
+        for later in self._starts.values():
+            if later.key == declined.key and later.end_us > declined.end_us:
+                later.end_us -= gain
+        return replace(pace, free_at_us=pace.free_at_us - gain)
 
     def _inherit(self, stored: Paces, now: int) -> None:
         self._assumed = {name: pacing.used_up(terms, now) for name, terms in stored.fast.items()}
