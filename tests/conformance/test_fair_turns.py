@@ -57,6 +57,19 @@ def test_a_new_tenant_does_not_wait_for_a_backlog_and_has_saved_no_turns(shop):
     assert run(shop, 8).lstrip("a").startswith("babab")
 
 
+def test_a_new_tenant_does_not_wait_for_the_backlog_of_a_limit_that_other_jobs_have_overtaken(shop):
+    sync = shop.task("sync", fair="key", limit=Limit("web", running=1))
+    holder, *_ = enqueue(sync, "a" * 8)
+    shop.start(holder)
+    enqueue(shop.task("free", fair="key"), "x" * 8)
+    assert run(shop, 8) == "x" * 8
+
+    enqueue(sync, "bb")
+
+    shop.end(holder)
+    assert run(shop, 5).count("b") == 2
+
+
 def test_a_single_tenant_may_use_all_slots(shop):
     jobs = enqueue(shop.task("sync", fair="key"), "a" * 12)
 

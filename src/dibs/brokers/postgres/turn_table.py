@@ -10,6 +10,7 @@ from dibs.brokers.sql.gate.turn_table import Clock, Span, TurnTable, Value
 from dibs.brokers.tables.connection import Connection
 
 _SPANS = "SELECT * FROM dibs_spans_1(?, ?, ?)"
+_FRONTS = "SELECT * FROM dibs_fronts_1(?, ?, ?)"
 _OF_JOBS = "SELECT place, of_queue, rank, fair, turn FROM dibs_turns_of_1(?)"
 _ASSIGN = "SELECT dibs_assign_turns_1(?, ?, ?)"
 _ADVANCE = "SELECT dibs_advance_turns_1(?, ?, ?, ?)"
@@ -25,6 +26,10 @@ class PostgresTurnTable(TurnTable):
         """See `TurnTable.spans`."""
         found = connection.execute(_SPANS, list(zip(*values, strict=True)))
         return dict(zip(values, starmap(Span, found), strict=True))
+
+    def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
+        """See `TurnTable.fronts`."""
+        return [turn for (turn,) in connection.execute(_FRONTS, list(zip(*keys, strict=True)))]
 
     def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
         """See `TurnTable.of_jobs`."""

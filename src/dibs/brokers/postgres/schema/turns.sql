@@ -23,6 +23,20 @@ BEGIN
     FROM unnest(queues, ranks, fairs) AS given (q, r, f);
 END $$;
 
+-- The lowest turn in the lines of each key, in order.
+CREATE FUNCTION dibs_fronts_1(queues text[], ranks integer[], keys text[]) RETURNS SETOF bigint LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
+SET jit = off AS $$
+BEGIN
+    RETURN QUERY
+    SELECT least(
+        (SELECT turn FROM dibs_waiting WHERE of_queue = q AND line = chr(3) || key AND rank = r
+         ORDER BY coalesce(turn, 0) LIMIT 1),
+        (SELECT turn FROM dibs_waiting WHERE of_queue = q AND line = chr(1) || chr(3) || key AND rank = r
+         ORDER BY coalesce(turn, 0) LIMIT 1))
+    FROM unnest(queues, ranks, keys) AS given (q, r, key);
+END $$;
+
 CREATE FUNCTION dibs_turns_of_1(seqs bigint[]) RETURNS SETOF dibs_waiting LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$

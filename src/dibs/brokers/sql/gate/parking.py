@@ -196,7 +196,8 @@ def _park(
         if row.fair and row.line is not None
     }:
         new = [each for each in fair.values() if each not in kept]
-        given = {**kept, **dict(zip(new, turns.give(connection, jobs.gate, new, returning), strict=True))}
+        limit_keys = {job.seq: job.keys.limit_key for job in gated}
+        given = {**kept, **dict(zip(new, turns.give(connection, jobs.gate, new, returning, limit_keys), strict=True))}
         for index, each in fair.items():
             waiting[index] = waiting[index]._replace(turn=given[each])
     jobs.gate.park(connection, gated, waiting)

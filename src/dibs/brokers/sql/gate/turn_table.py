@@ -9,7 +9,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from dibs.brokers.sql.gate.lines import FAIR
+from dibs.brokers.sql.gate.lines import FAIR, RESTING
 from dibs.brokers.tables.connection import Connection
 
 # Served by the primary key and dibs_waiting_fair. A plus sign hides a type from the converters of `enqueue_in`.
@@ -17,6 +17,13 @@ _OF_VALUE = "FROM dibs_waiting WHERE of_queue = ?1 AND rank = ?2 AND fair = ?3 A
 _SPAN = f"""
 SELECT ifnull((SELECT clock FROM dibs_turns WHERE of_queue = ?1 AND rank = ?2), 0),
        (SELECT min(turn) {_OF_VALUE}) + 0, (SELECT max(turn) {_OF_VALUE}) + 0
+"""  # noqa: S608 -- of constants
+# Served by dibs_waiting_turn.
+_FRONT = (
+    "SELECT min(turn) AS first FROM dibs_waiting WHERE of_queue = ?1 AND rank = ?2 AND line = {} AND turn NOTNULL"
+)
+_FRONT_OF_KEY = f"""
+SELECT min(first) FROM ({_FRONT.format(f"'{FAIR}' || ?3")} UNION ALL {_FRONT.format(f"'{RESTING}{FAIR}' || ?3")})
 """  # noqa: S608 -- of constants
 # Served by the primary keys.
 _OF_JOBS = """
@@ -59,6 +66,10 @@ class TurnTable:
     def spans(self, connection: Connection, values: Collection[Value]) -> dict[Value, Span]:
         """Return the span of each value."""
         return {value: Span(*connection.execute(_SPAN, value).fetchone()) for value in values}
+
+    def fronts(self, connection: Connection, keys: Sequence[tuple[str, int, str]]) -> list[int | None]:
+        """Return the lowest turn in the lines of each limit's key, which follows a queue and a priority."""
+        return [connection.execute(_FRONT_OF_KEY, key).fetchone()[0] for key in keys]
 
     def of_jobs(self, connection: Connection, seqs: Sequence[int]) -> dict[tuple[int, Value], int]:
         """Return the turns that these jobs have, by their `seq` and value."""

@@ -6,7 +6,7 @@ A gated job without `fair` has no stored turn, so it costs nothing. These jobs g
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from dibs.brokers.pacing import next_turn
 from dibs.brokers.sql.gate.key_use import Candidate
@@ -16,14 +16,30 @@ from dibs.brokers.tables.connection import Connection
 
 
 def give(
-    connection: Connection, gate: GateTable, due: Sequence[tuple[int, Value]], returning: Collection[int] = ()
+    connection: Connection,
+    gate: GateTable,
+    due: Sequence[tuple[int, Value]],
+    returning: Collection[int] = (),
+    limit_keys: Mapping[int, str] | None = None,
 ) -> list[int]:
-    """Return a turn for each `seq` and value, in order. The jobs `returning` had started, and go first again."""
+    """Return a turn for each `seq` and value, in order. The jobs `returning` had started, and go first again.
+
+    The clock can pass the jobs that wait for a key. A job with that key in `limit_keys` joins their round instead.
+    """
     spans = gate.turns.spans(connection, {value for _, value in due}) if due else {}
     lasts = {value: span.last for value, span in spans.items()}
+    keys = {
+        (seq, value): (value.queue, value.rank, key)
+        for seq, value in due
+        if limit_keys and (key := limit_keys.get(seq)) and spans[value].clock > (spans[value].last or 0)
+    }
+    wanted = list(set(keys.values()))
+    fronts = dict(zip(wanted, gate.turns.fronts(connection, wanted), strict=True)) if wanted else {}
     turns = []
     for seq, value in due:
         clock, first, _ = spans[value]
+        if (seq, value) in keys and (front := fronts[keys[seq, value]]) is not None:
+            clock = min(clock, front)
         if seq in returning:
             turns.append(clock if first is None else min(clock, first))
         else:
