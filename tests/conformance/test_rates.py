@@ -204,7 +204,7 @@ def test_the_last_attempt_pauses_its_key_too(shop):
     waiting = call.enqueue()
     shop.has("web", waiting=1)
     assert shop.starts_nothing()
-    assert shop.app.broker.gate.blockers(waiting.id)
+    shop.until(lambda: shop.app.broker.gate.blockers(waiting.id))
 
 
 def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):

@@ -1,10 +1,12 @@
 """Debounced calls while several transactions run at once. The conformance suite holds their rules."""
 
+import threading
+
 import pytest
 
 from dibs import Limit, Unique
 from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
-from tests.support.waiting import receive
+from tests.support.waiting import until
 
 AT_ONCE = Unique(by="key", debounce=0.001)
 
@@ -33,10 +35,16 @@ def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_ke
     shop.start(holder := index.enqueue(1, "full"))
     job = index.enqueue(2, "free")
     shop.until(lambda: job.status() == "ready")
+    got, merged = [], threading.Event()
 
-    with race.stopped(lambda: receive(shop.consumer, 1, within=0.05), before="hold") as claim:
+    def receive():
+        until(lambda: got.extend(shop.consumer.receive(1)) or merged.is_set())
+
+    with race.stopped(receive, before="hold") as claim:
         index.enqueue(2, "full")
+        merged.set()
 
-    assert claim.result() == []
+    claim.result()
+    assert got == []
     shop.end(holder)
     assert shop.start(job)

@@ -13,7 +13,7 @@ from dibs.brokers.sql.gate import choosing, ordering
 from dibs.model import message
 from dibs.model.keys import Terms
 from tests.conformance.gated import Shop
-from tests.support.waiting import receive
+from tests.support.waiting import receive, until
 
 HOUR = 3600
 HOURLY = Limit("hourly", rate=1, per=HOUR)
@@ -134,9 +134,8 @@ def test_an_idle_worker_waits_for_the_timer_without_writing(shop, jump):
     jump(HOUR - 0.01)
     changes = shop.consumer._connection.total_changes
 
-    assert take(shop) == []
+    until(lambda: take(shop) == [] and 0 < shop.consumer.timeout() <= 0.01)  # the upkeep follows the real clock
 
-    assert 0 < shop.consumer.timeout() <= 0.01
     assert shop.consumer._connection.total_changes == changes
 
 
