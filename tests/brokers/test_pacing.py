@@ -29,6 +29,16 @@ def start_all(terms, delays, pace=None, now=NOW):
     return starts
 
 
+def start_late(terms, lateness):
+    """Start each job so many ms after its key has opened."""
+    starts, pace, now = [], None, NOW
+    for late in lateness:
+        now = pacing.opens_at(pace, terms, now) + late
+        pace = pacing.after_start(pace, terms, now)
+        starts.append(now)
+    return starts
+
+
 @few
 @given(rates, gaps)
 def test_no_period_has_more_starts_than_the_rate_and_the_burst_allow(terms, delays):
@@ -40,10 +50,24 @@ def test_no_period_has_more_starts_than_the_rate_and_the_burst_allow(terms, dela
 
 @pytest.mark.parametrize(
     ("terms", "last"),
-    [(Terms(rate=50), 2000), (Terms(rate=0.5), 200_000), (Terms(rate=5000, burst=10), 19), (Terms(), 0)],
+    [(Terms(rate=20), 5000), (Terms(rate=0.5), 200_000), (Terms(rate=5000, burst=10), 19), (Terms(), 0)],
 )
 def test_a_backlog_reaches_the_rate(terms, last):
     assert start_all(terms, [0] * 101)[-1] - NOW == last
+
+
+@few
+@given(st.integers(21, 200), st.lists(st.sampled_from([0, 0, 1, 9, 15, 40]), min_size=1, max_size=30))
+def test_making_up_for_late_starts_adds_no_start_to_a_period(rate, lateness):
+    starts = start_late(Terms(rate=rate), lateness * (2 * rate // len(lateness) + 1))
+
+    assert min(later - first for first, later in zip(starts, starts[rate:], strict=False)) >= 1000
+
+
+def test_a_fast_rate_is_reached_although_each_start_is_late():
+    starts = start_late(Terms(rate=50), [9] * 501)
+
+    assert 10_000 < starts[-1] - starts[0] < 10_200
 
 
 def test_an_idle_key_saves_up_only_its_burst():

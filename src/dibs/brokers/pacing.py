@@ -18,6 +18,10 @@ from dibs.outcome import Dead, Outcome, RetryIn
 MAX_STEP_BACK = 5000
 #: In µs, about 3,000 years. It keeps `Pace.free_at_us` within 64 bits.
 _MAX_AHEAD = 10**17
+#: In µs. A start is a few ms late, which would cost a large share of a rate with shorter intervals than this.
+_SHORT_INTERVAL = 50_000
+#: The most lateness that the next start makes up for, as a share of the interval and as one of the period.
+_OF_INTERVAL, _OF_PERIOD = 0.75, 0.015
 
 
 class Pace(msgspec.Struct, frozen=True, gc=False):
@@ -31,13 +35,19 @@ class Pace(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def idle_at(self) -> int:
-        """The time from which this pace is as good as none."""
+        """The time from which this pace holds no job back."""
         return max(_to_ms(self.free_at_us), self.paused_until)
 
 
 def interval_us(terms: Terms) -> int:
-    """Return the µs between two starts, rounded up; 0 without a rate."""
-    return math.ceil(min(terms.per * 1000 / terms.rate, LONGEST * 1000)) if terms.rate else 0
+    """Return the µs between two starts, rounded up; 0 without a rate.
+
+    The starts of a period are spread over the period and the tolerance, so that making up for a late start never
+    puts one more into any period.
+    """
+    if not terms.rate:
+        return 0
+    return math.ceil(min((terms.per * 1000 + _tolerance_us(terms)) / terms.rate, LONGEST * 1000))
 
 
 def opens_at(pace: Pace | None, terms: Terms, now: int) -> int:
@@ -64,7 +74,9 @@ def after_start(pace: Pace | None, terms: Terms, now: int) -> Pace | None:
     """Return the pace of an open key that has started a job. Without a rate there is nothing to store."""
     if not terms.rate:
         return None
-    free_at_us = now * 1000 if pace is None or is_idle(pace, now) else max(now * 1000, _free_at_us(pace, terms))
+    if pace is None or pace.noted_at > now + MAX_STEP_BACK:
+        return Pace(now, now * 1000 + interval_us(terms))
+    free_at_us = max(now * 1000 - _tolerance_us(terms), pace.noted_at * 1000, _free_at_us(pace, terms))
     return Pace(now, free_at_us + interval_us(terms))
 
 
@@ -110,6 +122,14 @@ def next_turn(clock: int, last: int | None) -> int:
     may forget `last` once it is not above `clock`.
     """
     return max(clock, last or 0) + 1
+
+
+def _tolerance_us(terms: Terms) -> int:
+    """Return how late a start may be without delaying the next one. A burst makes up for lateness by itself."""
+    period = terms.per * 1000
+    if terms.burst > 1 or period >= _SHORT_INTERVAL * terms.rate:
+        return 0
+    return int(min(_OF_INTERVAL * period / terms.rate, _OF_PERIOD * period))
 
 
 def _free_at_us(pace: Pace, terms: Terms) -> int:
