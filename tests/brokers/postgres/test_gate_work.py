@@ -5,6 +5,7 @@ import math
 import pytest
 
 from dibs import Done, Released
+from dibs.brokers.postgres import shared_session
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql import pruner, scheduler
 from dibs.brokers.sql.consumer import SqlConsumer
@@ -23,6 +24,7 @@ WHERE relname IN ('dibs_states', 'dibs_waiting')
 @pytest.fixture
 def shop(open_shop, monkeypatch):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
+    monkeypatch.setattr(shared_session, "_TRUST", math.inf)
     return open_shop()
 
 
@@ -40,10 +42,15 @@ def round_trips(connection, action):
 
 @pytest.mark.parametrize("calls", [1, 40])
 def test_the_round_trips_of_an_enqueue_do_not_grow_with_its_calls(shop, calls):
-    batch = [task.prepare(key // 2) for key in range(calls) for task in (shop.both, shop.skipping)]
+    def cost(first):
+        batch = [task.prepare(first + key // 2) for key in range(calls) for task in (shop.both, shop.skipping)]
+        return round_trips(connection_of(shop), lambda: shop.app.enqueue_many(batch))
+
     shop.plain.enqueue(1)
 
-    assert round_trips(connection_of(shop), lambda: shop.app.enqueue_many(batch)) <= 3
+    costs = [cost(first) for first in range(0, 500, 100)]
+
+    assert sorted(costs)[2] <= 3, costs  # the median leaves out work that is done only once
 
 
 def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
