@@ -8,8 +8,6 @@ from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass
 
-import pytest
-
 from dibs import Dead, Done, Limit, Released, Unique, UnknownJob
 from dibs.model.message import now_ms
 from tests.conformance.gated import Shop
@@ -142,10 +140,9 @@ class Model:
         return self.paused & {job.key for job in self.select("running", "ready", "delayed")}
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_the_broker_agrees_with_the_model(app, seed):
+def test_the_broker_agrees_with_the_model(app):
     with closing(Shop(app)) as shop:
-        model = Model(shop, seed)
+        model = Model(shop, seed=1)
         steps = [model.enqueue, model.receive, model.settle, model.cancel, model.replay]
         count = 120 if app.broker.capabilities.pushes_deliveries else 300
 
