@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import groupby, starmap
 from typing import Any
 
@@ -28,6 +29,9 @@ from dibs.text.commands import command
 
 _STATES: dict[MoveState, int] = {"ready": rows.READY, "delayed": rows.DELAYED, "dead": rows.DEAD}
 
+#: Returns the `seq` and the size of the next jobs to move.
+_Search = Callable[[Connection], list[tuple[int, int]]]
+
 #: The start of a query for the jobs to move.
 CANDIDATES = f"SELECT seq, {queries.BODY_SIZE} FROM dibs_jobs"  # noqa: S608 -- of constants
 #: A flow that can still advance stays where it is, with all its jobs. Served by the primary keys.
@@ -42,6 +46,16 @@ NEXT = {
 }
 #: Parked jobs that are due count as ready.
 NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue AND {IS_MOVABLE} LIMIT {BATCH}"
+# Served by the index of the keys and positions.
+_ORDERED = f"""
+SELECT limit_key, position, job FROM dibs_order WHERE (limit_key, position) > (?, ?)
+ORDER BY limit_key, position LIMIT {BATCH}
+"""  # noqa: S608
+# Served by the index of the ids.
+PARKED_AMONG = f"""
+SELECT id, queue, seq, {queries.BODY_SIZE} FROM dibs_jobs
+WHERE id IN (SELECT value FROM json_each(?)) AND +{queries.IS_PARKED} AND {IS_MOVABLE}
+"""  # noqa: S608
 # Served by dibs_running: no worker has the id 0.
 MARKED = f"""
 SELECT {MOVING} FROM dibs_jobs
@@ -128,12 +142,15 @@ class SqlSource:
             self._release()
 
     def take(self, queues: Sequence[str], state: MoveState) -> Generator[list[MoveItem]]:
-        """Yield the jobs in that state, queue by queue, in the order in which they would be claimed."""
+        """Yield the jobs in that state, queue by queue, in the order in which they would be claimed.
+
+        Ordered jobs come first, key by key. They all count as ready, so that none overtakes a delayed one.
+        """
         if state == "ready" and self._select(_COUNT_RUNNING):
             self._take_over()
         try:
-            for queue in queues:
-                while pieces := self._mark_next(self._prefix + queue, state):
+            for find in self._searches([self._prefix + queue for queue in queues], state):
+                while pieces := self._mark_next(find):
                     self._held.update(piece.hold for piece in pieces)
                     yield from apart(pieces)
         finally:
@@ -181,16 +198,25 @@ class SqlSource:
             self._recoverer = self._opened.enter_context(closing(self._engine.consume((), prefix=self._prefix)))
         self._recoverer.receive(0)
 
-    def _mark_next(self, stored: str, state: MoveState) -> list[MoveItem]:
+    def _searches(self, stored: Sequence[str], state: MoveState) -> Generator[_Search]:
+        """Yield the searches of a pass over these queues. Each is repeated until it finds nothing."""
+        place: tuple[Any, ...] = ("", 0)
+        while state == "ready" and (listed := self._select(_ORDERED, *place)):
+            place = listed[-1][:2]
+            yield partial(_find_among, ids=[job_id for *_, job_id in listed], queues=set(stored))
+        for queue in stored:
+            yield partial(_find_next, queue=queue, state=state, now=self._engine.now)
+
+    def _mark_next(self, find: _Search) -> list[MoveItem]:
         marked: list[rows.MovingRow] = []
         with self._engine.session() as session:
             while not marked:  # where writers are concurrent, workers may claim a whole batch first
                 with session.read():
-                    found = _find_next(session.connection, stored, state, self._engine.now())
+                    found = find(session.connection)
                 if not found:
                     break
                 with transaction(session, self._prefix, size=len(found) * 256) as changing:
-                    seqs = list(_fitting(_find_next(session.connection, stored, state, self._engine.now())))
+                    seqs = list(_fitting(find(session.connection)))
                     marked = changing.hold_for_move(seqs, self.mark)
         return [self._piece(row, is_doubtful=False) for row in marked]
 
@@ -211,9 +237,9 @@ class SqlSource:
             is_doubtful=is_doubtful,
         )
 
-    def _select(self, statement: str) -> list[tuple[Any, ...]]:
+    def _select(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
         with self._engine.session() as session, session.read():
-            return session.connection.execute(statement).fetchall()
+            return session.connection.execute(statement, parameters).fetchall()
 
 
 class SqlSink:
@@ -310,11 +336,17 @@ def _in_seconds(time: int | None) -> int | None:
     return None if time is None else time // 1000
 
 
-def _find_next(connection: Connection, queue: str, state: MoveState, now: int) -> list[tuple[int, int]]:
+def _find_among(connection: Connection, ids: Sequence[str], queues: Collection[str]) -> list[tuple[int, int]]:
+    parked = connection.execute(PARKED_AMONG, (json.dumps(ids),)).fetchall()
+    found = {job_id: (seq, size) for job_id, queue, seq, size in parked if queue in queues}
+    return [found[job_id] for job_id in ids if job_id in found]
+
+
+def _find_next(connection: Connection, queue: str, state: MoveState, now: Callable[[], int]) -> list[tuple[int, int]]:
     found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
     if found or state != "ready":
         return found
-    return connection.execute(NEXT_PARKED, {"queue": queue, "now": now}).fetchall()
+    return connection.execute(NEXT_PARKED, {"queue": queue, "now": now()}).fetchall()
 
 
 def _fitting(found: Iterable[tuple[int, int]]) -> Generator[int]:

@@ -100,6 +100,7 @@ _SELECTING_BY_STATE = (
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, history.RUNS, history.FAILED_LAST, dead.NAMED, ownership.JOBS_IN),
+    moving.PARKED_AMONG,
 )
 
 REPLACED = {
