@@ -9,7 +9,7 @@ from tests.crash.moving import ROUTES, Route
 from tests.support.waiting import until
 
 
-@pytest.mark.parametrize("name", [name for name in ROUTES if name != "rabbitmq-sqlite"])
+@pytest.mark.parametrize("name", ROUTES)
 def test_a_delayed_job_keeps_its_place_across_queues(name, request, tmp_path):
     node = request.getfixturevalue("rabbit_node") if "rabbitmq" in name else None
     server = request.getfixturevalue("postgres_server") if "postgres" in name else None

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from dibs.brokers.lines import Ticket
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
@@ -50,8 +51,14 @@ class Dispatcher:
 
         `gains_room` means that a full owner can read more jobs after this step, even if it selects none.
         """
-        queues, is_due = set(peer.lanes), peer.report.offer.takes == "ready"
-        tickets = [each for each in self._waitlist if each.queue in queues and ((each.due or 0) <= now) == is_due]
+        offer, queues = peer.report.offer, set(peer.lanes)
+
+        def state_of(ticket: Ticket) -> str:
+            # A move, which takes no flows, counts all ordered jobs as ready, so that none overtakes a delayed one.
+            is_moved_in_order = not offer.flows and ticket.keys.limit and self._waitlist.terms(ticket.keys).is_ordered
+            return "ready" if is_moved_in_order or (ticket.due or 0) <= now else "delayed"
+
+        tickets = [each for each in self._waitlist if each.queue in queues and state_of(each) == offer.takes]
         tickets.sort(key=lambda ticket: self._backlog.jobs[ticket.token].position or ticket.place)
         peer.selection = deque(ticket.token for ticket in tickets)
         peer.needs_selection = is_full and (gains_room or bool(tickets))  # unread jobs will take their places
