@@ -25,6 +25,8 @@ from dibs import Dibs, Job
 #: The target of a batch against plain jobs, and that of a step in ms.
 TARGETS = {Store.SQLITE: (0.4, 5), Store.POSTGRESQL: (0.4, 10), Store.RABBITMQ: (0.15, 25)}
 BATCH, CHAIN, PATIENCE = 10_000, 200, 900
+#: The rounds of `--growth`, and the seconds after which a finished flow is deleted and its space is free.
+ROUNDS, FORGOTTEN = 3, 720
 
 app = Dibs()
 
@@ -96,11 +98,12 @@ def measure(store: Store, servers: Servers, folder: Path, options: argparse.Name
         if not options.growth:
             measure_speed(store, scale)
             return
-        for quarter in range(1, 5):
+        for number in range(1, ROUNDS + 1):
             for _ in range(100 // scale):
                 enqueue_batch(1000, keep=0).result(PATIENCE)
+            time.sleep(FORGOTTEN)
             memory, storage = worker.memory_bytes() / 1e6, storage_bytes(store, folder) / 1e6
-            print(f"{store.value}, quarter {quarter}: worker {memory:.0f} MB, storage {storage:.0f} MB", flush=True)
+            print(f"{store.value}, round {number}: worker {memory:.0f} MB, storage {storage:.0f} MB", flush=True)
 
 
 def storage_bytes(store: Store, folder: Path) -> int:
@@ -129,7 +132,7 @@ def measure_celery(servers: Servers, folder: Path, scale: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="a tenth of the jobs")
-    parser.add_argument("--growth", action="store_true", help="print storage and memory over 400 flows instead")
+    parser.add_argument("--growth", action="store_true", help="print storage and memory after rounds of 100 flows")
     parser.add_argument("--only", choices=[*(store.name.lower() for store in TARGETS), "celery"])
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, closing(Servers(folder := Path(name))) as servers, closing(app):
