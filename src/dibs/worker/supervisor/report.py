@@ -31,7 +31,7 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
         ):
             if not message.is_suspect:
                 log.warning(
-                    "job is suspect of a crash and will run alone job=%s task=%s queue=%s",
+                    "job is suspected of a crash and will run alone job=%s task=%s queue=%s",
                     *fields[:3],
                 )
         case RetryIn(message=again, run=None) if again.headers != message.headers:
