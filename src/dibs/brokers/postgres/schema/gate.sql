@@ -283,7 +283,7 @@ BEGIN
         WHERE seq = ANY (known || newer) AND state + 0 = 2 AND receipt + 0 >= 1::bigint << 40 AND keys IS NOT NULL));
 END $$;
 
--- The fields of `_Queue`. `mark` has those of `_Bookmark`. Lines that begin with the character 1 or 2 are left out.
+-- The fields of `QueueLook`. `mark` has those of `_Bookmark`. Lines that begin with the character 1 or 2 are left out.
 CREATE FUNCTION dibs_look_at_queue_1(q text, mark jsonb, of_due integer, of_key integer) RETURNS json
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -330,7 +330,7 @@ BEGIN
         timers, coalesce(has_behind, false), clocks);
 END $$;
 
--- The fields of `_Look`, all from one snapshot. `marks` has the bookmark of each queue.
+-- The fields of `Look`, all from one snapshot. `marks` has the bookmark of each queue.
 CREATE FUNCTION dibs_look_at_gate_1(marks jsonb, seen text, known bigint[], of_due integer, of_key integer) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
