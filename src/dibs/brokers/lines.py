@@ -73,10 +73,12 @@ class Rotation:
 
     def start(self, ticket: Ticket, lane: str) -> int:
         """Use the ticket's turn, and return it."""
-        turn, scope = self.turn_of(ticket, lane), (queue_of(lane), ticket.priority)
-        if not ticket.turn:
-            clock = self._clocks[scope] = max(turn, self._clocks.get(scope, 0))
-            self._turns[*scope, ticket.keys.fair] = next_turn(clock, turn)
+        if ticket.turn:
+            return ticket.turn
+        seat = queue_of(lane), ticket.priority, ticket.keys.fair
+        turn, scope = self._turns.get(seat) or self.turn_of(ticket, lane), seat[:2]
+        clock = self._clocks[scope] = max(turn, self._clocks.get(scope, 0))
+        self._turns[seat] = next_turn(clock, turn)
         return turn
 
     def keep_only(self, tickets: Iterable[Ticket]) -> None:

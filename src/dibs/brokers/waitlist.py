@@ -88,7 +88,8 @@ class Waitlist:
             self._by_unique[unique].remove(serial)
             if not self._by_unique[unique]:
                 del self._by_unique[unique]
-        self.reconsider(ticket.keys.unique, ticket.keys.limit_key)
+        if self._lines:
+            self.reconsider(ticket.keys.unique, ticket.keys.limit_key)
         self._removed += 1
         if self._removed > len(self._tickets) + _SLACK:
             self._compact()
@@ -101,11 +102,15 @@ class Waitlist:
 
     def peek(self, queue: str, now: int) -> Ticket | None:
         """Return an expired ticket, or else the best one that may start. To start it, call `hold` and `remove`."""
-        self.set_clock(now)
-        if (ticket := first_of(self._expiring[queue], self._tickets)) is not None and ticket.is_expired(now):
+        if now != self._now:
+            self.set_clock(now)
+        expiring, delayed = self._expiring[queue], self._delayed[queue]
+        if expiring and (ticket := first_of(expiring, self._tickets)) is not None and ticket.is_expired(now):
             return ticket
-        delayed, candidates = self._delayed[queue], self._line_in(self._candidates, queue)
-        while first_of(delayed, self._tickets) is not None and delayed[0][0] <= now:
+        if not delayed and queue not in self._candidates:  # most lanes of flows are never used
+            return None
+        candidates = self._line_in(self._candidates, queue)
+        while delayed and first_of(delayed, self._tickets) is not None and delayed[0][0] <= now:
             candidates.push(heapq.heappop(delayed)[2])
         while (ticket := candidates.first()) is not None:
             keys = [key for key in (ticket.keys.unique, ticket.keys.limit_key) if key]
@@ -123,15 +128,16 @@ class Waitlist:
     def peek_any(self, lanes: Iterable[str], now: int) -> Ticket | None:
         """Return the best ticket of several lanes. Turns count within a queue, and age between queues."""
         heads = [(lane, ticket) for lane in lanes if (ticket := self.peek(lane, now)) is not None]
-        if len(heads) > 1:
-            heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
-            heads = list({queue_of(lane): (lane, ticket) for lane, ticket in reversed(heads)}.values())
-        return min((ticket for _, ticket in heads), key=lambda head: (-head.priority, head.place), default=None)
+        if len(heads) < 2:
+            return heads[0][1] if heads else None
+        heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
+        firsts = {queue_of(lane): ticket for lane, ticket in reversed(heads)}
+        return min(firsts.values(), key=lambda head: (-head.priority, head.place))
 
     def next_time(self, queue: str) -> int | None:
         """Return when the next ticket of this queue becomes due or expires, or when any key opens."""
         heaps = self._delayed[queue], self._expiring[queue]
-        times = [heap[0][0] for heap in heaps if first_of(heap, self._tickets) is not None]
+        times = [heap[0][0] for heap in heaps if heap and first_of(heap, self._tickets) is not None]
         return min([*times, self._times[0][0]] if self._times else times, default=None)
 
     def hold(self, keys: Keys) -> None:

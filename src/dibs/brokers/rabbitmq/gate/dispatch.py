@@ -99,8 +99,9 @@ class Dispatcher:
     def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
         keys, message = None, self._backlog.load(job)
         if needs_keys:
-            keys = _in_use(job.keys)
-            message = mark_undeclared(message, self._registry.declared_limits)
+            keys, declared = _in_use(job.keys), self._registry.declared_limits
+            if job.keys.is_undeclared or job.keys.limit not in declared:  # otherwise the header needs no decoding
+                message = mark_undeclared(message, declared)
         # A retry arrives after the jobs that share its position, and must still precede them.
         position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
         self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message, position))

@@ -105,7 +105,7 @@ class PaceBook:
         """Return when the key of a limited job may start its next job."""
         if self._opened_at is None:
             return now + _RETRY
-        pace = self.find(keys, terms)
+        pace = self.find(keys, terms) if terms.rate or self._paces else None
         return now if pace is None else pacing.opens_at(pace, terms, now)
 
     def find(self, keys: Keys, terms: Terms) -> Pace | None:
