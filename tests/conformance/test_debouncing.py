@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Done, Header, Limit, Unique
+from dibs import Dead, Done, Header, Limit, Released, Unique
 from dibs.model.message import now_ms
 from tests.conformance.asking import found, life
 from tests.conformance.gated import Shop
@@ -139,6 +139,74 @@ def test_a_retry_that_is_due_is_not_postponed_and_runs_with_the_last_arguments(s
 
     got = shop.start(job).message
     assert (got.json()["args"], got.attempt) == ([7, "last"], 2)
+
+
+@pytest.mark.parametrize("end", ["failure", "release", "stop"])
+def test_a_job_that_runs_again_has_the_content_of_a_call_during_its_run(shop, end):
+    index, worker, text = debounced(shop, 0.01), shop.consume(), "new" * 100_000
+    shop.start(job := index.using(headers={"old": 1}, tags={"n": 1}).enqueue(7, "old"), on=worker)
+    following = index.using(tags={"n": 2}).enqueue(7, text)
+    shop.has("index", running=1, waiting=1)
+
+    if end == "failure":
+        shop.fail(job, 0)
+    elif end == "release":
+        shop.end(job, Released())
+    else:
+        shop.stop(worker)
+
+    shop.until(lambda: job.info().tags == {"n": "2"})
+    runs = {}
+    for _ in range(2):
+        got = shop.start_next()
+        runs[got.id] = got.attempt
+        assert (got.json()["args"] == [7, text], got.tags, "old" in got.headers) == (True, {"n": "2"}, False)
+        shop.end(got)
+    assert runs == {job.id: 1 + (end == "failure"), following.id: 1}
+
+
+def test_a_call_gives_its_arguments_to_the_retry_and_to_the_following_job(shop):
+    index = debounced(shop, 0.01)
+    shop.start(job := index.enqueue(7, "first"))
+    following = index.using(delay=HOUR).enqueue(7, "second")
+    shop.has("index", running=1, delayed=1)
+    shop.fail(job, 2 * HOUR)
+    shop.has("index", delayed=2)
+
+    shop.has_merged(index.using(tags={"n": 3}).enqueue(7, "last"), following)
+
+    shop.until(lambda: sorted(found(shop.app, tags={"n": 3})) == sorted([job.id, following.id]))
+    assert shop.start(following).message.json()["args"] == [7, "last"]
+    shop.has("index", running=1, delayed=1)
+
+
+def test_a_retry_takes_the_limit_key_of_the_newer_arguments(shop):
+    index = debounced(shop, 0.01, limit=Limit("one", running=1).by("note"))
+    shop.start(index.enqueue(1, "full"))
+    shop.start(job := index.enqueue(7, "free"))
+    index.enqueue(7, "full")
+    shop.has("one", running=2, waiting=1)
+
+    shop.fail(job, 0)
+
+    shop.has("one", running=1, waiting=2)
+    assert shop.starts_nothing()
+
+
+def test_a_replay_keeps_its_arguments_and_gives_them_to_no_other_job(shop):
+    index = debounced(shop, 0.01)
+    shop.start(dead := index.enqueue(7, "old"))
+    shop.end(dead, Dead("failed", ""))
+    shop.has("index")
+    shop.start(job := index.enqueue(7, "new"))
+    shop.until(lambda: shop.app.control.replay(dead.id) == 1)
+    shop.has("index", running=1, waiting=1)
+
+    shop.fail(job, 0)
+
+    assert shop.start(dead).message.json()["args"] == [7, "old"]
+    shop.end(dead)
+    assert shop.start(job).message.json()["args"] == [7, "new"]
 
 
 def test_a_job_that_waits_for_its_limit_still_takes_the_last_arguments(shop):

@@ -30,6 +30,8 @@ class Modelled:
     note: int
     priority: int
     status: str
+    #: It was replayed, and no call has been merged into it since.
+    is_replay: bool = False
 
 
 class Model:
@@ -67,12 +69,18 @@ class Model:
         if task == "debounced" and (waiting := self.select("ready", "delayed", key=(task, value))):
             self.shop.until(lambda: self.find_merged(call, waiting))
             job = self.find_merged(call, waiting)
-            job.note, job.priority = self.calls, max(job.priority, priority)
+            job.note, job.priority, job.is_replay = self.calls, max(job.priority, priority), False
             self.merges += 1
             merged_at = now_ms()
             until(lambda: now_ms() > merged_at + 3)
         else:
             self.jobs.append(Modelled(call.id, (task, value), self.calls, priority, "delayed" if delay else "ready"))
+
+    def pass_on(self):
+        """The waiting jobs of a debounced key all have the newest arguments among them."""
+        waiting = [job for job in self.select("ready", "delayed") if job.key[0] == "debounced" and not job.is_replay]
+        for job in waiting:
+            job.note = max(other.note for other in waiting if other.key == job.key)
 
     def find_merged(self, call, jobs):
         try:
@@ -121,7 +129,7 @@ class Model:
     def replay(self):
         if job := self.pick("dead"):
             self.shop.until(lambda: self.shop.app.control.replay(job.id) == 1)
-            job.status = "ready"
+            job.status, job.is_replay = "ready", True
             self.jobs.sort(key=lambda other: other is job)
 
     def agrees(self):
@@ -148,6 +156,7 @@ def test_the_broker_agrees_with_the_model(app):
 
         for step in model.random.choices(steps, weights=[30, 32, 28, 6, 4], k=count):
             step()
+            model.pass_on()
             shop.until(model.agrees)
 
     assert model.starts.total() > count / 10

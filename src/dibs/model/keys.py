@@ -100,6 +100,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     max_wait: _Wait = 0
     #: The time of a debounced job's first call, in ms since 1970; 0 if it did not wait, like the job of a schedule.
     first_call: Annotated[int, msgspec.Meta(ge=0, le=2**53)] = 0
+    #: A debounced job that was replayed, and has not had a call since.
+    is_replay: bool = False
     #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
     follows: str = ""
     #: The job belongs to a flow. It waits for its key, but it is never merged, and no call is merged into it.

@@ -67,6 +67,32 @@ def bring_forward(waiting: Message, call: Message) -> Message:
     )
 
 
+def shares_content(keys: Keys) -> bool:
+    """Tell whether a job takes part in the rule that keeps a key from running with older arguments than before.
+
+    Before a job of a debounced key starts, all waiting jobs of the key get the newest content among them. A call is
+    newer than any job, and a job that comes back from a run is no newer than one that waited meanwhile.
+
+    A member keeps its own arguments. A replay and a job that arrived without keys have an unknown age, so they
+    neither give nor take.
+    """
+    came_without_keys = keys.is_late and not keys.first_call
+    return bool(keys.debounce) and not (keys.is_member or keys.is_replay or came_without_keys)
+
+
+def refresh(waiting: Message, newest: Message) -> Message:
+    """Return a job with the content of a newer one of its key. It keeps its id, its attempt and its times."""
+    own, keys = read_keys(waiting.headers) or Keys(), read_keys(newest.headers) or Keys()
+    keys = replace(keys, first_call=own.first_call, follows=own.follows, queues=own.queues)
+    return _take_over(waiting, newest, keys)
+
+
+def mark_replay(dead: Message) -> Message:
+    """Return a job that is replayed. See `shares_content`."""
+    keys = read_keys(dead.headers) if is_debounced(dead) else None
+    return dead if keys is None else with_keys(dead, replace(keys, is_replay=True))
+
+
 def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
     """Return the job with the call's content. It remains the job of its own tick, or of none."""
     headers = {name: value for name, value in call.headers.items() if name not in _OF_TICK}

@@ -28,6 +28,37 @@ def test_the_last_call_wins_whether_it_is_direct_or_in_a_transaction(open_shop, 
     assert postgres_world.sql("SELECT job FROM dibs.dibs_bodies") == [(job.info().id,)]
 
 
+def test_a_retry_waits_for_a_call_that_is_being_stored_and_takes_its_arguments(open_shop, race):
+    shop, other = open_shop(), open_shop()
+    shop.start(job := shop.task("index", unique=AT_ONCE).enqueue(1, "old"))
+    index = other.task("index", unique=AT_ONCE)
+
+    with race.stopped(lambda: index.using(delay=3600).enqueue(1, "new"), before="park") as call:
+        failure = race.blocked(lambda: shop.fail(job, 0))
+
+    failure.result()
+    assert call.result().id != job.id
+    assert shop.start(job).message.json()["args"] == [1, "new"]
+
+
+def test_a_call_in_a_transaction_reaches_every_waiting_job(open_shop, postgres_world):
+    shop = open_shop()
+    index = shop.task("index", unique=AT_ONCE)
+    shop.start(job := index.enqueue(1, "first"))
+    index.enqueue(1, "second")
+
+    with postgres_world.connect(autocommit=False) as caller:
+        shop.app.enqueue_in(caller, [index.prepare(1, "last")])
+        shop.fail(job, 0)
+        shop.has("index", waiting=2)
+        caller.commit()
+
+    for _ in range(2):
+        got = shop.start_next()
+        assert got.json()["args"] == [1, "last"]
+        shop.end(got)
+
+
 def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_key(open_shop, race):
     shop = open_shop()
     overdue = Unique(by="key", debounce=0.001, max_wait=0.001)

@@ -34,7 +34,7 @@ _FIND_UNMERGED = "SELECT * FROM dibs_find_unmerged_1(?, ?, ?)"
 _WAITING = "SELECT * FROM dibs_find_waiting_1(?)"
 _RUNNING = "SELECT * FROM dibs_find_running_1(?)"
 _DROP_CALLS = "SELECT dibs_drop_calls_1(?)"
-_TAKE_CONTENT = "SELECT dibs_take_content_1(?, ?, ?)"
+_TAKE_CONTENT = "SELECT dibs_take_content_1(?, ?, ?, ?)"
 # Served by the primary key.
 _SET_HEADERS = "UPDATE dibs_calls SET headers = ? WHERE seq = ?"
 _PARK = "SELECT dibs_park_1(?, ?)"
@@ -92,7 +92,8 @@ class PostgresGateTable(GateTable):
 
     def take_content(self, connection: Connection, taken: Sequence[tuple[GatedJob, str]]) -> None:
         """See `GateTable.take_content`."""
-        connection.executemany(_TAKE_CONTENT, [(job.id, call, job.headers.decode()) for job, call in taken])
+        values = [(job.id, call, job.headers.decode(), job.last_call) for job, call in taken]
+        connection.executemany(_TAKE_CONTENT, values)
 
     def set_keys(self, connection: Connection, job: GatedJob) -> None:
         """See `GateTable.set_keys`."""

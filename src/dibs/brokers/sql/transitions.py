@@ -221,7 +221,7 @@ class Transaction:
         if returning := settlement.returning:
             queues = [self._prefix + message.queue for message in returning]
             released = {delivery.message.id for delivery, outcome in gated if isinstance(outcome, Released)}
-            self._line_up(queues, parking.gated_ids(returning), released)
+            self._line_up(queues, parking.gated_ids(returning), released, "run")
         if settlement.follow_ups:
             new = [rows.to_row(message, self._prefix) for message in settlement.follow_ups]
             self.add_queues({row.queue for row in new})
@@ -293,7 +293,7 @@ class Transaction:
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
         pruning.forget_notes(self._connection, ids)
-        self._line_up([queue] * len(ids), ids)
+        self._line_up([queue] * len(ids), ids, origin="death")
         self._advance(self._flows().replay(ids))
         return len(ids)
 
@@ -429,20 +429,27 @@ class Transaction:
             self._connection, {each.id: own for each in tagged if each.headers and (own := visible_tags(each))}
         )
 
-    def _line_up(self, queues: Collection[str], ids: Sequence[str], returning: Container[str] = ()) -> None:
+    def _line_up(
+        self,
+        queues: Collection[str],
+        ids: Sequence[str],
+        returning: Container[str] = (),
+        origin: parking.Origin = None,
+    ) -> None:
         """Complete a statement that made jobs ready or delayed.
 
         Args:
             queues: the queue of each job.
             ids: of the jobs that may have keys.
             returning: the ids of those that their holder gave back.
+            origin: where they come from. It decides about the arguments of debounced jobs.
         """
-        parking.park(self._connection, self._jobs, ids, returning)
+        parking.park(self._connection, self._jobs, ids, returning, origin)
         self.wake(set(queues), len(queues))
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
         """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""
-        self._line_up(list(queues.values()), list(queues), queues)
+        self._line_up(list(queues.values()), list(queues), queues, "run")
         if queues:
             self._apply_cancels(queues)
         self.wake_blocked()  # their keys are free, and the limits that their worker declared no longer count

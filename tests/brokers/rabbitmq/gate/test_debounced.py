@@ -62,6 +62,69 @@ def test_a_call_whose_acknowledgement_was_lost_does_not_replace_a_later_one(serv
     assert running(server) == [b"last"]
 
 
+def start_with_follow_up(server):
+    call(server, "old")
+    server.wait(WAIT)
+    call(server, "new")
+    server.wait(WAIT)
+    (worker,) = server.workers.values()
+    return worker
+
+
+def finish_all(server):
+    bodies = []
+    server.run(1)
+    while running(server):
+        bodies += running(server)
+        for worker in server.workers.values():
+            worker.finish()
+        server.run()
+    return bodies
+
+
+@pytest.mark.parametrize("steps", range(2))
+@pytest.mark.parametrize("effects", range(6))
+def test_a_retry_gets_the_newer_arguments_wherever_the_owner_dies(server, steps, effects):
+    start_with_follow_up(server).retry()
+
+    for _ in range(steps):
+        server.step()
+    server.step(crash_after=effects)
+
+    assert finish_all(server) == [b"new", b"new"]
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_the_following_job_waits_until_the_owner_has_read_the_retry(server, is_lost):
+    worker = start_with_follow_up(server)
+    server.jobs.is_slow = True
+
+    if is_lost:
+        worker.store_retry(*worker.jobs.values())
+        worker.disconnect()
+        server.worker()
+    else:
+        worker.retry()
+
+    server.run(1)
+    assert running(server) == []
+    server.jobs.is_slow = False
+    assert finish_all(server) == [b"new", b"new"]
+
+
+def test_a_call_during_a_run_is_newer_even_if_its_clock_is_behind(server):
+    call(server, "old")
+    server.wait(WAIT)
+    server.now -= 2 * WAIT
+    call(server, "new")
+    server.wait(2 * WAIT)
+
+    next(iter(server.workers.values())).disconnect()
+    server.worker()
+
+    assert finish_all(server) == [b"new", b"new"]
+
+
 def test_a_merge_that_is_too_large_for_the_server_is_recorded_without_the_arguments(server):
     call(server, "first")
     call(server, "x" * 2000)

@@ -178,8 +178,9 @@ BEGIN
     DELETE FROM dibs_waiting WHERE place = ANY (seqs);
 END $$;
 
--- Gives a job these headers, and the body and the tags of a call that is merged into it.
-CREATE FUNCTION dibs_take_content_1(job_id text, call_id text, new_headers text) RETURNS void LANGUAGE plpgsql
+-- Gives a job these headers, and a copy of the body and the tags of a call or of a newer job.
+CREATE FUNCTION dibs_take_content_1(job_id text, call_id text, new_headers text, call_seq bigint) RETURNS void
+LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -191,11 +192,11 @@ BEGIN
     SET body = call.body, content_type = call.content_type, properties = call.properties, private = call.private,
         headers = new_headers
     WHERE id = job_id RETURNING seq INTO job_seq;
-    UPDATE dibs_states SET last_call = call.seq WHERE seq = job_seq;
+    UPDATE dibs_states SET last_call = call_seq WHERE seq = job_seq;
     DELETE FROM dibs_bodies WHERE job = job_id;
-    UPDATE dibs_bodies SET job = job_id WHERE job = call_id;
+    INSERT INTO dibs_bodies (job, body) SELECT job_id, body FROM dibs_bodies WHERE job = call_id;
     DELETE FROM dibs_tags WHERE job = job_id;
-    UPDATE dibs_tags SET job = job_id WHERE job = call_id;
+    INSERT INTO dibs_tags (job, name, text) SELECT job_id, name, text FROM dibs_tags WHERE job = call_id;
 END $$;
 
 CREATE FUNCTION dibs_note_blocked_1(queues text[]) RETURNS void LANGUAGE plpgsql AS $$

@@ -96,6 +96,8 @@ class GatedJobs:
         self.jobs: OrderedDict[str, GatedJob] = OrderedDict()
         #: The tokens of each job id. RabbitMQ does not refuse a duplicate id.
         self.tokens: dict[str, list[str]] = {}
+        #: By unique key, the waiting and running jobs that `add_sharing` has named.
+        self.sharing: dict[str, list[GatedJob]] = {}
         self.size_bytes = 0
         #: It is never committed, so SQLite writes only what exceeds the cache. The tables of flows are in it too.
         self.database = sqlite3.connect("")
@@ -122,6 +124,11 @@ class GatedJobs:
         )
         self.tokens.setdefault(message.id, []).append(job.token)
         return job
+
+    def add_sharing(self, job: GatedJob) -> None:
+        """List an admitted job that shares its content with the others of its key."""
+        if job not in (alike := self.sharing.setdefault(job.keys.unique, [])):
+            alike.append(job)
 
     def rewrite(self, job: GatedJob, message: Message) -> None:
         """Give a job another message with the same id."""
@@ -159,6 +166,10 @@ class GatedJobs:
         tokens.remove(job.token)
         if not tokens:
             del self.tokens[job.message.id]
+        if self.sharing and job in (alike := self.sharing.get(job.keys.unique, [])):
+            alike.remove(job)
+            if not alike:
+                del self.sharing[job.keys.unique]
         self._discard(job)
 
     def close(self) -> None:

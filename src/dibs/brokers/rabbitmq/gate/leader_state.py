@@ -11,12 +11,13 @@ log has the pauses and rates of their keys.
 
 Jobs, members and reports come through three queues, which overtake each other. So an ordered job starts only after
 markers have shown that its predecessors are read, and a key stays closed until they have shown that of its retry.
+A debounced key stays closed in the same way after each run, so that a retry gets the newest arguments of its key.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
@@ -37,7 +38,8 @@ from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, Merged
 from dibs.brokers.rabbitmq.queues.stamp import Stamp, new_token
 from dibs.brokers.waitlist import Limits, Waitlist
 from dibs.errors import BrokerUnavailable
-from dibs.model.merging import DroppedHeader, bring_forward, find_dropped, is_debounced
+from dibs.model.keys import Keys
+from dibs.model.merging import DroppedHeader, bring_forward, find_dropped, is_debounced, refresh, shares_content
 from dibs.model.message import Message
 from dibs.outcome import Cancelled
 
@@ -123,6 +125,9 @@ class LeaderState:
         self._aliases: OrderedDict[str, str] = OrderedDict()
         #: The debounced calls that were read during the takeover. A former owner may have merged them.
         self._inherited: set[str] = set()
+        #: The debounced keys whose waiting jobs may differ in their content, and those that await a marker.
+        self._unshared: set[str] = set()
+        self._closed: Counter[str] = Counter()
         #: During the takeover: the returns of unread jobs whose workers are gone.
         self._returns: dict[str, int] = {}
         #: The tokens to renew early.
@@ -293,6 +298,8 @@ class LeaderState:
         self._apply_cancels(now)
         self.flows.advance(now)
         questions = self._run_deferred(now, is_full=is_full)
+        if self._unshared:
+            self._share(now)
         if self._entered:
             self._defer(partial(self._orders.settle, self._entered), None)
             self._entered, self._step.next_at = [], now
@@ -342,6 +349,8 @@ class LeaderState:
             self._paces.forget_key(key)
             self._waitlist.reconsider(key)
         self._close_orders([key for token, key in report.retried.items() if token not in self._ended])
+        if report.ended and (known := self.registry.peers.get(report.inbox)):
+            self._close_debounced(known, report.ended)
         for token in report.ended:
             self._end(token)
         peer = self.registry.peers.get(report.inbox) or Peer(report)
@@ -370,6 +379,7 @@ class LeaderState:
         # It may have stored a retry without reporting it.
         ordered = (hold for token, hold in peer.holds.items() if token in self._orders or not self.is_ready)
         self._close_orders([hold.keys.limit_key for hold in ordered if hold.keys and hold.keys.limit])
+        self._close_debounced(peer, peer.holds)
         self._paces.forget_starts(tokens := self.registry.remove(peer))
         if orphans := list(filter(is_member_token, tokens)):
             self._orphans.update(orphans)
@@ -406,6 +416,50 @@ class LeaderState:
             self._orders.close(key)
             self._defer(partial(self._orders.reopen, key), None)
 
+    # The content of debounced jobs
+
+    def _close_debounced(self, peer: Peer, tokens: Iterable[str]) -> None:
+        """Close the debounced keys of these runs until the retries that are stored by now have been read."""
+        is_reading = self.reads_jobs and not self.is_ready  # an unread job may be debounced
+        if not (self._backlog.sharing or is_reading):
+            return
+        for token in tokens:
+            hold, job = peer.holds.get(token), self._backlog.jobs.get(token)
+            key = hold.keys.unique if hold and hold.keys else ""
+            if key and (is_reading if job is None else shares_content(job.keys)):
+                self._closed[key] += 1
+                self._waitlist.hold(Keys(unique=key))
+                self._deferred.append(_Deferred(self._marker_sent + 1, 0, partial(self._reopen, key), None))
+
+    def _reopen(self, key: str) -> None:
+        self._closed[key] -= 1
+        if not self._closed[key]:
+            del self._closed[key]
+        self._waitlist.free(Keys(unique=key))
+        self._unshared.add(key)
+
+    def _date_call(self, call: GatedJob) -> None:
+        """Make a debounced call newer than the jobs of its key, whatever the clocks of their producers say."""
+        earlier = () if call.token in self._inherited else self._backlog.sharing.get(call.keys.unique, ())
+        call.called = max([call.place, *(job.called + 1 for job in earlier)])
+
+    def _share(self, now: int) -> None:
+        """Give the waiting jobs of each changed key the newest content among them. See `shares_content`."""
+        keys, self._unshared = self._unshared.difference(self._closed), set()
+        for key in keys:
+            waiting = [job for job in self._backlog.sharing.get(key, ()) if job.token not in self.registry.holders]
+            newest = max(waiting, key=lambda job: job.called, default=None)
+            for job in waiting:
+                if newest is not None and job.called < newest.called:
+                    message = refresh(self._backlog.load(job), self._backlog.load(newest))
+                    self._backlog.rewrite(job, message)
+                    job.called, content = newest.called, entries.enqueued(message)
+                    entry = Merged(
+                        message.id, message.id, now, message.due, message.priority, message.expires, content
+                    )
+                    self._step.records.append((entry, None))
+                    self._replace(job, [])
+
     # Arrivals and merges
 
     def _admit(self, now: int) -> None:
@@ -416,9 +470,12 @@ class LeaderState:
             job = self._arrivals.popleft()
             if isinstance(job, CancelNotice):
                 self._on_cancel_notice(job, now)
-            elif self._backlog.jobs.get(job.token) is not job:
+                continue
+            if self._backlog.jobs.get(job.token) is not job:
                 continue  # it has ended meanwhile
-            elif (target := self._find_target(job, now)) is None:
+            if job.keys.debounce and job.is_call and not job.called:
+                self._date_call(job)
+            if (target := self._find_target(job, now)) is None:
                 job.is_admitted = True
                 self._aliases.pop(job.message.id, None)
                 self._keep_order(job)
@@ -431,12 +488,16 @@ class LeaderState:
         self._kept.clear()
         for token, calls in merges.items():
             if (target := self._backlog.jobs.get(token)) is not None:
-                # With a new token, no run that began before these calls can end the job.
-                self._backlog.rename(target, new_token())
-                self._end(token)
-                self._keep_order(target)
-                self._line_up(target.token)
-                self._publish(target, [token, *calls][:MAX_REPLACES])
+                self._replace(target, calls)
+
+    def _replace(self, job: GatedJob, calls: list[str]) -> None:
+        """Publish a changed job under a new token, so that no run that began before the change can end it."""
+        token = job.token
+        self._backlog.rename(job, new_token())
+        self._end(token)
+        self._keep_order(job)
+        self._line_up(job.token)
+        self._publish(job, [token, *calls][:MAX_REPLACES])
 
     def _find_target(self, call: GatedJob, now: int) -> GatedJob | None:
         if not (call.is_call and call.keys.unique) or call.token in self.registry.holders:
@@ -464,9 +525,9 @@ class LeaderState:
         if is_waiting:
             if not is_debounced(message):
                 target.message = bring_forward(target.message, message)
-            elif call.token not in self._inherited or call.place > target.called:
+            elif call.called > target.called:
                 self._backlog.rewrite(target, bring_forward(self._backlog.load(target), message))
-                target.called, target.turn, content = call.place, 0, entries.enqueued(message)
+                target.called, target.turn, content = call.called, 0, entries.enqueued(message)
             for queue in call.keys.waits_in(message.queue):
                 target.keys = target.keys.with_queue(target.message.queue, queue)
             self._line_up(target.token)
@@ -494,6 +555,9 @@ class LeaderState:
 
     def _line_up(self, token: str) -> None:
         job = self._backlog.jobs.get(token)
+        if job is not None and job.keys.debounce and job.is_admitted and shares_content(job.keys):
+            self._backlog.add_sharing(job)
+            self._unshared.add(job.keys.unique)
         if job is not None and job.is_admitted and token not in self.registry.holders and token not in self._orphans:
             self._waitlist.add(job.ticket)
             if job.is_cancelled or job.message.id in self._control.cancels:

@@ -34,7 +34,7 @@ class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     replaces: list[str] = []
     #: Its position in the order of its key, in ns since 1970; 0 if that is `place`.
     position: int = 0
-    #: The `place` of the last debounced call that was merged into it.
+    #: The `place` of the debounced call whose content it has, raised above those of earlier calls. 0 for a retry.
     called: int = 0
 
 

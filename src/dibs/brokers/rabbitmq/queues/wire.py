@@ -18,6 +18,7 @@ from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.queues import fastpath
 from dibs.brokers.rabbitmq.queues.fastpath import Plain
 from dibs.model.limits import HEADER_BYTES
+from dibs.model.merging import mark_replay
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
 from dibs.outcome import DeadLetter, clip_error
 
@@ -239,6 +240,7 @@ def _read_plain(plain: Plain, body: bytes, queue: str, *, redelivered: bool) -> 
 
 def without_history(message: Message, since: int) -> Message:
     """Reset a dead message for a replay. It counts as waiting from `since`, in ms since 1970."""
+    message = mark_replay(message)
     headers = {name: value for name, value in message.headers.items() if name in {"CC", "BCC"} or not _acts(name)}
     return msgspec.structs.replace(
         message,

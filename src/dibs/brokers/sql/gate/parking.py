@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
@@ -14,11 +14,14 @@ from dibs.brokers.sql.gate.turn_table import Value
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IS_PARKED
 from dibs.model.keys import KEYS, Keys, read_keys, with_keys
-from dibs.model.merging import Merges, bring_forward, is_debounced
+from dibs.model.merging import Merges, bring_forward, is_debounced, mark_replay, refresh, shares_content
 from dibs.model.message import Message
 
 if TYPE_CHECKING:
     from dibs.brokers.sql.job_table import JobTable
+
+#: Where jobs that are parked come from. None if they are new.
+Origin = Literal["run", "death"] | None
 
 #: If this many jobs of one key are parked together, they go straight to its line, and no claim has to move them.
 _LONG_LINE = 1000
@@ -57,11 +60,23 @@ def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[st
     return merger.store()
 
 
-def park(connection: Connection, jobs: JobTable, ids: Sequence[str], returning: Container[str] = ()) -> None:
+def park(
+    connection: Connection, jobs: JobTable, ids: Sequence[str], returning: Container[str] = (), origin: Origin = None
+) -> None:
     """Park the gated jobs among these. Those in `returning` were given back by their holder, and keep their turn."""
     if ids:
         found = list(jobs.gate.find(connection, ids))
-        _park(connection, jobs, found, jobs.now(), {}, {job.seq for job in found if job.id in returning})
+        given_back = {job.seq for job in found if job.id in returning}
+        if origin and (debounced := [job for job in found if shares_content(job.keys)]):
+            if origin == "run":
+                merger = _Merger(connection, jobs, [job.keys for job in debounced])
+                merger.add_back(found)
+                merger.store(given_back)
+                return
+            for job in debounced:
+                _set_headers(job, mark_replay(_to_message(job, "", 0)))
+                jobs.gate.set_keys(connection, job)
+        _park(connection, jobs, found, jobs.now(), {}, given_back)
 
 
 def gated_ids(messages: Iterable[Message]) -> list[str]:
@@ -75,7 +90,7 @@ def find_unindexed(connection: Connection, queues_json: str) -> list[str]:
 
 
 class _Merger:
-    """Decides about a batch of calls, with one read before and one write after."""
+    """Decides about a batch of calls or of jobs that have run, with one read before and one write after."""
 
     def __init__(self, connection: Connection, jobs: JobTable, keys: Sequence[Keys]) -> None:
         self._connection = connection
@@ -92,36 +107,73 @@ class _Merger:
         self._running = {job.keys.unique: job for job in running if not job.keys.is_member}
         self._now = jobs.now()
         self._changed: dict[int, GatedJob] = {}
-        #: By `seq`, the jobs that take the content of a debounced call, with the id of the last one.
+        #: By `seq`, the jobs that take the content of a debounced call or job, with the id of the last one.
         self._taken: dict[int, tuple[GatedJob, str]] = {}
+        #: The debounced keys whose waiting jobs may differ in their content.
+        self._unshared: set[str] = set()
+        #: The `seq` of each job that comes back from a run.
+        self._back: set[int] = set()
         self._merged = Merges()
         self._skew = jobs.skew
 
     def add(self, call: GatedJob, prefix: str) -> None:
         """Merge a call into a job of its key, or make it the waiting job."""
         key = "" if call.keys.is_member else call.keys.unique
+        if key and call.keys.debounce:
+            call.last_call = call.seq
+            self._unshared.add(key)
         if key and (job := self._next_waiting(call.keys)):
             message, waiting = _to_message(call, prefix, self._skew), _to_message(job, prefix, self._skew)
             self._merged.add(message, job.id, waiting.headers)
             if call.seq >= job.last_call or not is_debounced(message):
                 self._bring_forward(job, waiting, message)
+                if is_debounced(message):
+                    job.last_call = call.seq
         elif key and call.keys.skips and (job := self._running.get(key)):
             self._merged.add(_to_message(call, prefix, self._skew), job.id, _decode_headers(job.headers))
         else:
             self._changed[call.seq] = call
             self._waiting[key].append(call)
 
-    def store(self) -> Merges:
-        """Write the results, and return the merged calls."""
+    def add_back(self, back: Iterable[GatedJob]) -> None:
+        """Let jobs wait again after a run. They are never merged."""
+        for job in back:
+            self._changed[job.seq] = job
+            self._back.add(job.seq)
+            if shares_content(job.keys):
+                key = job.keys.unique
+                self._waiting[key] = [*(other for other in self._waiting[key] if other.seq != job.seq), job]
+                self._unshared.add(key)
+
+    def store(self, returning: Collection[int] = ()) -> Merges:
+        """Write the results, and return the merged calls. See `turns.give` for `returning`."""
         connection, gate = self._connection, self._jobs.gate
+        for key in self._unshared:
+            if len(waiting := self._waiting[key]) > 1:
+                self._share([job for job in waiting if shares_content(job.keys)])
         if self._taken:
             gate.take_content(connection, list(self._taken.values()))
         fair = [seq for seq, job in self._changed.items() if job.keys.fair and job.keys.unique]
-        kept = gate.turns.of_jobs(connection, fair) if fair and self._merged else {}
-        _park(connection, self._jobs, list(self._changed.values()), self._now, kept)
+        kept = gate.turns.of_jobs(connection, fair) if fair and (self._merged or self._taken) else {}
+        _park(connection, self._jobs, list(self._changed.values()), self._now, kept, returning)
         if self._merged:
             gate.drop_calls(connection, list(self._merged))
         return self._merged
+
+    def _share(self, waiting: list[GatedJob]) -> None:
+        """Give these jobs of one key the newest content among them."""
+
+        def newness(job: GatedJob) -> tuple[int, bool]:
+            return job.last_call, job.seq not in self._back
+
+        if (newest := max(waiting, key=newness, default=None)) is None:
+            return
+        _, source = self._taken.get(newest.seq, (newest, newest.id))
+        for job in waiting:
+            if newness(job) < newness(newest):
+                _set_headers(job, refresh(_to_message(job, "", 0), _to_message(newest, "", 0)))
+                job.last_call = newest.last_call
+                self._taken[job.seq], self._changed[job.seq] = (job, source), job
 
     def _next_waiting(self, keys: Keys) -> GatedJob | None:
         now, found = self._now, self._waiting[keys.unique]
@@ -137,7 +189,7 @@ class _Merger:
             job.headers = msgspec.json.encode(waiting.headers)
         after = bring_forward(waiting, call)
         if is_debounced(call):
-            job.keys, job.headers = read_keys(after.headers) or keys, msgspec.json.encode(after.headers)
+            _set_headers(job, after)
             self._taken[job.seq] = job, call.id
         if after != waiting:
             job.due, job.priority, job.expires = after.due and after.due + self._skew, after.priority, after.expires
@@ -158,6 +210,10 @@ def _to_message(job: GatedJob, prefix: str, skew: int) -> Message:
         due=job.due and job.due - skew,
         expires=job.expires,
     )
+
+
+def _set_headers(job: GatedJob, message: Message) -> None:
+    job.keys, job.headers = read_keys(message.headers) or job.keys, msgspec.json.encode(message.headers)
 
 
 def _decode_headers(data: bytes) -> dict[str, Any]:

@@ -50,7 +50,10 @@ _TAKE_CONTENT = f"""
 UPDATE dibs_jobs SET ({_CONTENT}) = (SELECT {_CONTENT} FROM dibs_jobs WHERE id = ?2), headers = ?3 WHERE id = ?1
 """  # noqa: S608
 _DROP_PARTS = "DELETE FROM dibs_bodies WHERE job = ?", "DELETE FROM dibs_tags WHERE job = ?"
-_TAKE_PARTS = "UPDATE dibs_bodies SET job = ? WHERE job = ?", "UPDATE dibs_tags SET job = ? WHERE job = ?"
+_TAKE_PARTS = (
+    "INSERT INTO dibs_bodies (job, body) SELECT ?, body FROM dibs_bodies WHERE job = ?",
+    "INSERT INTO dibs_tags (job, name, text) SELECT ?, name, text FROM dibs_tags WHERE job = ? ORDER BY number",
+)
 # Served by the primary keys.
 _PARK = "UPDATE dibs_jobs SET state = 1, due = ?, priority = ?, expires = ? WHERE seq = ?"
 _SET_KEYS = f"""UPDATE dibs_jobs SET headers = json_set(headers, '$."{KEYS}"', json(?)) WHERE seq = ?"""  # noqa: S608
@@ -137,7 +140,7 @@ class GatedJob(msgspec.Struct, gc=False):
     keys: Keys
     #: JSON.
     headers: bytes
-    #: The `seq` of the call whose content it has, if the engine can merge calls out of their order.
+    #: The `seq` of the call whose content it has, or 0. An engine stores it if it can merge calls out of their order.
     last_call: int = 0
 
     @property
@@ -209,7 +212,7 @@ class GateTable:
         connection.executemany(_DROP_CALL, [(call_id,) for call_id in ids])
 
     def take_content(self, connection: Connection, taken: Sequence[tuple[GatedJob, str]]) -> None:
-        """Store each job's `headers`, and give it the body and the tags of the call with this id."""
+        """Store each job's `headers`, and copy the body and the tags of the call or job with this id."""
         connection.executemany(_TAKE_CONTENT, [(job.id, call, job.headers.decode()) for job, call in taken])
         for drop, take in zip(_DROP_PARTS, _TAKE_PARTS, strict=True):
             connection.executemany(drop, [(job.id,) for job, _ in taken])
