@@ -118,15 +118,16 @@ def test_calls_during_a_run_cause_one_more_run_with_the_last_arguments(shop):
 def test_a_call_does_not_move_a_pending_retry(shop):
     index = debounced(shop, 0.01)
     shop.start(job := index.enqueue(7))
+    before = now_ms() - ROUNDING
     shop.fail(job, HOUR)
     shop.has("index", delayed=1)
-    due = life(shop.app.broker, job.id, lambda info: info.attempt == 2 and info.status == "delayed").due
-    later()
+    life(shop.app.broker, job.id, lambda info: info.attempt == 2 and info.status == "delayed")
+    after = later()
 
     shop.has_merged(index.enqueue(7), job)
 
     assert shop.starts_nothing()
-    assert job.info().due == due
+    assert before <= job.info().due - HOUR_MS < after
 
 
 def test_a_retry_that_is_due_is_not_postponed_and_runs_with_the_last_arguments(shop):
