@@ -16,7 +16,9 @@ QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 OLDER_SENTRY := sentry-2.78.0
 CLUSTER := tests/crash/test_rabbit_cluster.py
-CHAOS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py tests/crash/test_moving_killed.py
+MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_model.py)
+CHAOS := $(MODELS) $(addprefix tests/crash/test_,chaos.py flow_chaos.py moving_killed.py schedules.py bad_messages.py \
+	broken_rabbitmq.py broker_deaths.py)
 NEWEST_POSTGRES := 18
 PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
@@ -53,7 +55,7 @@ test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreS
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
 		--ignore $(PROOF) --ignore tests/platforms $(addprefix --ignore ,$(CHAOS)) $(ARGS)
 
-test-chaos: system $(VENV)/.installed-dev ## Run the long tests in which processes and servers are killed at random
+test-chaos: system $(VENV)/.installed-dev ## Run the long tests with random calls, and with killed or broken servers
 	$(PYTEST) $(MANY) $(CHAOS) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
@@ -84,8 +86,8 @@ test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreS
 test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
 	$(PYTEST) $(CLUSTER)
 	@mkdir -p .releases && : >$(MISSING)
-	$(call on_release,4.2,-m "rabbitmq and releases" --ignore $(CLUSTER) $(addprefix --ignore ,$(CHAOS)))
-	$(call on_release,newest,-m "rabbitmq and (releases or guarantees)" -k "not late_duplicate")
+	$(call on_release,4.2,-m "rabbitmq and releases" tests/brokers/rabbitmq)
+	$(call on_release,newest,-m "rabbitmq and (releases or conformance)" $(addprefix --ignore ,$(CLUSTER) $(MODELS)))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS

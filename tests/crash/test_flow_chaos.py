@@ -45,6 +45,7 @@ def test_flows_end_rightly_under_kills_on_postgresql(postgres_world, tmp_path):
 
 
 @pytest.mark.rabbitmq
+@pytest.mark.releases
 def test_flows_end_rightly_if_the_owner_and_the_server_are_killed(tmp_path):
     with Node(tmp_path / "node") as node:
         node.start()

@@ -26,8 +26,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("rabbitmq")
         if _needs_postgres(item):
             item.add_marker("postgres")
-        if item.path.parent.name in {"conformance", "crash"}:
-            item.add_marker("guarantees")
+        if item.path.parent.name == "conformance":
+            item.add_marker("conformance")
     if config.getoption("quick"):
         items[:] = [item for item in items if not _SLOW_MARKS & {mark.name for mark in item.iter_markers()}]
     yield
