@@ -139,7 +139,7 @@ def test_the_server_gives_a_large_batch_more_time_than_a_frozen_client(open_shop
     first = shop.unique.enqueue(-1)
     shop.app.broker._engine._shared.close()  # the next connection has the new setting
     monkeypatch.setattr(database, "_FROZEN", 0.05)
-    monkeypatch.setattr("dibs.brokers.postgres.patience._PER_THOUSAND", HOUR)
+    monkeypatch.setattr("dibs.brokers.postgres.timeouts._PER_THOUSAND", HOUR)
     calls = [shop.unique.prepare(key) for key in range(1000)]
     query = """
         SELECT 1 FROM pg_stat_activity WHERE datname = current_database()

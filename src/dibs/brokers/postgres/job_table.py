@@ -16,7 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.postgres import enqueueing, patience
+from dibs.brokers.postgres import enqueueing, timeouts
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
@@ -215,7 +215,7 @@ class PostgresJobTable(JobTable):
 
     def lock_jobs(self, connection: Connection, ids: Collection[str]) -> Collection[str]:
         """See `JobTable.lock_jobs`."""
-        patience.extend(connection, len(ids))
+        timeouts.extend(connection, len(ids))
         return set(connection.execute(_LOCK_JOBS, (list(ids),)).fetchone()[0])
 
     def lock_flows(self, connection: Connection, flows: Collection[str] | None) -> None:
@@ -343,7 +343,7 @@ class PostgresJobTable(JobTable):
 
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:
         """See `JobTable.take_pending`."""
-        patience.extend(connection, len(ids))
+        timeouts.extend(connection, len(ids))
         return [rows.shift(rows.JobRow(*row), -self.skew) for row in connection.execute(_TAKE_PENDING, (list(ids),))]
 
     def cancel_requested(self, connection: Connection) -> list[Removed]:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
-from dibs.brokers.postgres import patience
+from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.settlement import Settled, is_plain
@@ -112,7 +112,7 @@ class PipeliningConsumer(SqlConsumer):
             fan_outs = [outcome for _, outcome in outcomes if isinstance(outcome, FannedOut)]
             if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in outcomes):
                 self._connection.execute(_KEEP_WORKER, (self._session.id,))
-                patience.extend(self._connection, sum(len(each.children) for each in fan_outs))
+                timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
             yield changing
             if has_flows:
                 self._session.membership.renew_if_late()

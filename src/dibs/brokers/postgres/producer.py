@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from dibs.brokers.postgres import enqueueing, errors, patience
+from dibs.brokers.postgres import enqueueing, errors, timeouts
 from dibs.brokers.postgres.connection import PostgresConnection
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.shared_session import SharedSession
@@ -153,7 +153,7 @@ class Producer:
                         call.answer = error
                         call.wake()
                     else:
-                        connection.timeout += patience.seconds_for(len(call.jobs.members))
+                        connection.timeout += timeouts.seconds_for(len(call.jobs.members))
                         sent.append((call, connection.execute(enqueueing.ENQUEUE, (text,))))
         except BrokerError as error:
             for call, _ in sent:
@@ -173,7 +173,7 @@ class Producer:
             call.skew = self._database.clock.skew
             try:
                 with transaction(session, is_enqueue=True) as changing:
-                    session.connection.timeout += patience.extend(session.connection, len(jobs.messages))
+                    session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
                     changing.add_queues(jobs.queues)
                     changing.enqueue([jobs])
             except session.jobs.faults as fault:
