@@ -54,6 +54,12 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         help="only this queue; repeatable (default: all queues of the app)",
     )
     parser.add_argument(
+        "--queue-order",
+        choices=("turns", "strict"),
+        default="turns",
+        help="strict: take a job of a later -q only when the earlier ones have none ready (default: turns)",
+    )
+    parser.add_argument(
         "-c",
         "--slots",
         type=int,
@@ -104,6 +110,7 @@ def run(options: argparse.Namespace) -> int:
         app=options.app,
         url=options.url,
         queues=tuple(options.queues),
+        queue_order=options.queue_order,
         slots=options.slots,
         processes=options.processes,
         is_burst=options.burst,

@@ -34,6 +34,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
     #: The queues to consume. If empty, all queues that the app names.
     queues: tuple[str, ...] = ()
+    #: "strict" if each queue takes precedence over those after it, or "turns".
+    queue_order: str = "turns"
     #: The number of jobs that an executor runs concurrently.
     slots: int = 1
     #: The number of executors. If None, one per CPU that this process may use.
@@ -58,6 +60,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     imports: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
+        if self.queue_order == "strict" and not self.queues:
+            raise BadOption("--queue-order strict needs the queues, the most urgent first: -q high -q low.")
         if self.slots < 1:
             raise BadOption(f"-c {self.slots}: an executor needs at least 1 slot.")
         if self.processes is not None and self.processes < 1:
