@@ -39,6 +39,7 @@ from dibs.errors import (
     UnknownTask,
     UsageError,
 )
+from dibs.execution.hooks import JobCall
 from dibs.header import Header
 from dibs.job import Ended, Job, Prepared
 from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
@@ -99,6 +100,7 @@ __all__ = [
     "HandoverUncertain",
     "Header",
     "Job",
+    "JobCall",
     "JobCancelled",
     "JobExists",
     "JobFailed",

@@ -19,6 +19,8 @@ from dibs.outcome import Retry
 if TYPE_CHECKING:
     from concurrent.futures import Future  # which imports logging: `import dibs` is to cost little
 
+    from dibs.model.arguments import Parameters
+
 #: Largest number that progress can name: the largest up to which JSON's readers count exactly.
 _LARGEST = 2.0**53
 #: Longest note of a progress, in characters.
@@ -85,6 +87,8 @@ class CurrentJob(msgspec.Struct, frozen=True):
     _message: Message
     _watch: Watch
     _policy: Policy = Policy()
+    _signature: Parameters | None = None
+    _result: Any = None
 
     def __repr__(self) -> str:
         """Name the job and its task, never its arguments: this ends up in logs."""
@@ -104,6 +108,16 @@ class CurrentJob(msgspec.Struct, frozen=True):
     def queue(self) -> str:
         """The queue that the job came from."""
         return self._message.queue
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """The arguments by parameter name, with defaults. Each read decodes a new copy. Empty for a plain message."""
+        return arguments_of(self._message, self._signature)
+
+    @property
+    def result(self) -> Any:
+        """What the task returned, after the `yield` of an `around` hook. None before that, and if the task raised."""
+        return self._result
 
     @property
     def attempt(self) -> int:
@@ -186,6 +200,19 @@ class CurrentJob(msgspec.Struct, frozen=True):
         if len(note) > _NOTE_CHARACTERS:
             raise BadOption(f"progress(note={note[:40]!r}…): {len(note)} characters, at most {_NOTE_CHARACTERS}.")
         self._watch.progress(done, total, str(note))  # msgspec does not write a subclass of str
+
+
+def arguments_of(message: Message, signature: Parameters | None) -> dict[str, Any]:
+    """Decode a job's arguments for a hook."""
+    from dibs.model.arguments import read_arguments  # noqa: PLC0415 -- few hooks need it
+
+    return read_arguments(message, signature)
+
+
+def keep_result(job: CurrentJob, result: Any) -> Any:
+    """Show a task's result to the hooks around it, and return it."""
+    msgspec.structs.force_setattr(job, "_result", result)
+    return result
 
 
 def _check_amount(name: str, amount: float) -> float:

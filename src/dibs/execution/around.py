@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from typing import Any
 
-from dibs.current import CurrentJob
+from dibs.current import CurrentJob, keep_result
 from dibs.errors import BadTask
 from dibs.execution.exits import FORKS, exit_child, is_success
 from dibs.execution.hooks import Around, blame, name_of
@@ -57,7 +57,7 @@ def call_inside(
                 result = (
                     call_inside(rest, job, function, args, kwargs, finish)
                     if rest
-                    else finish(function(*args, **kwargs))
+                    else finish(keep_result(job, function(*args, **kwargs)))
                 )
             except BaseException as error:
                 inner = error
@@ -97,7 +97,7 @@ async def await_inside(
                 if rest:
                     result = await await_inside(rest, job, function, args, kwargs, finish)
                 else:
-                    result = finish(await function(*args, **kwargs))
+                    result = finish(keep_result(job, await function(*args, **kwargs)))
             except BaseException as error:
                 inner = error
                 if _is_failure(error, depth):

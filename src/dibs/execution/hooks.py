@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Merged
-from dibs.current import CurrentJob
+from dibs.current import CurrentJob, arguments_of
 from dibs.errors import BadArguments
 from dibs.model import codec
 from dibs.model.deaths import DeathHandler
@@ -17,7 +17,51 @@ from dibs.model.headers import user_headers
 from dibs.model.message import Message
 from dibs.text import notices
 
+if TYPE_CHECKING:
+    from dibs.functions.function import Signature
+    from dibs.task import AnyTask
+
 Send = Callable[[Sequence[Message]], Merged]
+
+
+class JobCall:
+    """A call that is being enqueued: the second argument of an `on_enqueue` hook."""
+
+    __slots__ = ("_message", "_signature")
+
+    def __init__(self, message: Message, signature: Signature | None) -> None:
+        self._message = message
+        self._signature = signature
+
+    def __repr__(self) -> str:
+        """Name the job and its task, never its arguments."""
+        return f"JobCall(id={self.id!r}, task={self.task!r}, queue={self.queue!r})"
+
+    @property
+    def id(self) -> str | None:
+        """The job's id, unless a unique call is then merged into another job. None in `schedules.put`."""
+        return self._message.id or None
+
+    @property
+    def task(self) -> str:
+        """The task's name."""
+        return self._message.task or ""
+
+    @property
+    def queue(self) -> str:
+        """The job's queue."""
+        return self._message.queue
+
+    @property
+    def arguments(self) -> dict[str, Any]:
+        """As `CurrentJob.arguments`. An argument that contains the `output` or `ended` of another call is `...`."""
+        return arguments_of(self._message, self._signature)
+
+
+class TakesCall(NamedTuple):
+    """An `on_enqueue` hook that requires the `JobCall`."""
+
+    func: Callable[[dict[str, Any], JobCall], object]
 
 
 class Around(NamedTuple):
@@ -48,7 +92,7 @@ class Hooks:
     def __init__(self) -> None:
         self.on_start: list[Callable[[], Any]] = []
         self.on_stop: list[Callable[[], Any]] = []
-        self.on_enqueue: list[Callable[[dict[str, Any]], object]] = []
+        self.on_enqueue: list[Callable[[dict[str, Any]], object] | TakesCall] = []
         self.on_dead: list[DeathHandler] = []
         self.integrations: dict[str, Integration] = {}
         #: Outermost first.
@@ -82,12 +126,15 @@ class Hooks:
         arounds = [each.hook for each in self.arounds[len(self.integrations) :]]
         return [str(name_of(hook)) for hook in (*self.on_start, *self.on_stop, *arounds)]
 
-    def add_headers(self, message: Message) -> Message:
-        """Return a job's message with the headers of `on_enqueue`. Its own headers win."""
+    def add_headers(self, message: Message, task: AnyTask | None = None) -> Message:
+        """Return a job's message with the headers of `on_enqueue`. Its own headers win. `task` may be unknown."""
         headers = codec.decode(codec.encode(user_headers(message.headers))) if message.headers else {}
         for hook in self.on_enqueue:
             try:
-                result = hook(headers)
+                if isinstance(hook, TakesCall):
+                    result = hook.func(headers, JobCall(message, None if task is None else task.signature))
+                else:
+                    result = hook(headers)
             except Exception as error:
                 blame(error, "on_enqueue", hook)
                 raise
@@ -113,5 +160,6 @@ def blame(error: BaseException, kind: str, hook: object) -> None:
 
 def name_of(hook: object) -> str:
     """Return the name of a function, a partial or a callable object. Its repr might show a secret."""
+    hook = hook.func if isinstance(hook, TakesCall) else hook
     hook = getattr(hook, "func", hook)
     return getattr(hook, "__qualname__", type(hook).__qualname__)

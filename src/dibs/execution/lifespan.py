@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 from dibs.errors import BadTask
-from dibs.execution.hooks import name_of
+from dibs.execution.hooks import TakesCall, name_of
 from dibs.functions.function import is_async, signature_of
 
 Hook = Callable[[], Any]
@@ -61,7 +61,14 @@ class Lifespan:
             self._stack.enter_context(made)
 
 
-def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
+def as_enqueue_hook(hook: Callable[..., Any]) -> Callable[..., Any] | TakesCall:
+    """Check an `on_enqueue` hook. It gets the call only if it cannot be called without it."""
+    takes_call = callable(hook) and not _takes(hook, 1) and _takes(hook, 2)
+    check_hook(hook, argument="the headers. It may also require a second: the JobCall", count=1 + takes_call)
+    return TakesCall(hook) if takes_call else hook
+
+
+def check_hook(hook: Callable[..., Any], *, argument: str = "", count: int = 1) -> None:
     """Raise `BadTask` if calling a hook would fail or do nothing. A hook with an `argument` is never awaited."""
     name = name_of(hook)
     if not callable(hook):
@@ -71,7 +78,7 @@ def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
             f"The hook {name} is a coroutine function, but is never awaited. Use a plain function, or "
             "@asynccontextmanager for an around hook."
         )
-    if argument and not _takes_one_argument(hook):
+    if argument and not _takes(hook, count):
         raise BadTask(f"The hook {name} must take one argument: {argument}.")
     if inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook):
         raise BadTask(
@@ -80,9 +87,9 @@ def check_hook(hook: Callable[..., Any], *, argument: str = "") -> None:
         )
 
 
-def _takes_one_argument(hook: Callable[..., Any]) -> bool:
+def _takes(hook: Callable[..., Any], count: int) -> bool:
     try:
-        signature_of(hook).bind(None)
+        signature_of(hook).bind(*[None] * count)
     except TypeError:
         return False
     except ValueError:

@@ -45,6 +45,8 @@ from dibs.text.logformat import FORMAT, one_line
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from dibs.functions.function import Signature
+
 #: The number of characters shown of a result that is too large to keep.
 _SHOWN = 200
 #: Seconds that a drained job waits for another job, which another process may be running.
@@ -129,6 +131,8 @@ class Call(msgspec.Struct, frozen=True):
     hooks: Hooks | None = None
     #: Returns the outcome of a result that has placeholders. None for a consumer.
     fan_out: Callable[[Message, Any], FannedOut] | None = None
+    #: None for a consumer.
+    signature: Signature | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a plain function and return its outcome.
@@ -138,7 +142,7 @@ class Call(msgspec.Struct, frozen=True):
             passing: exceptions to propagate, such as the user's Ctrl-C in `app.drain()`.
         """
         __tracebackhide__ = True
-        job = CurrentJob(self.message, watch, self.policy)
+        job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
@@ -177,7 +181,7 @@ class Call(msgspec.Struct, frozen=True):
         import asyncio  # noqa: PLC0415 -- already loaded by the running loop
 
         __tracebackhide__ = True
-        job = CurrentJob(self.message, watch, self.policy)
+        job = CurrentJob(self.message, watch, self.policy, self.signature)
         token = RUNNING.set(job)
         started, depth = now_ms(), FORKS.depth
         if self.body is not None:
@@ -234,7 +238,7 @@ class Call(msgspec.Struct, frozen=True):
     def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run without `around` hooks whose result has placeholders."""
         __tracebackhide__ = True
-        token = RUNNING.set(CurrentJob(self.message, watch, self.policy))
+        token = RUNNING.set(CurrentJob(self.message, watch, self.policy, self.signature))
         try:
             return self._done(watch, self._prepare_children(result), run)
         except KeyboardInterrupt:
@@ -299,7 +303,7 @@ class Call(msgspec.Struct, frozen=True):
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
                 if integration.on_failure is not None:
-                    integration.on_failure(CurrentJob(self.message, watch, self.policy), error)
+                    integration.on_failure(CurrentJob(self.message, watch, self.policy, self.signature), error)
         return outcome
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:

@@ -92,7 +92,9 @@ class Runner:
                 return RetryIn(0.0, message)
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
-        return Call(message, task.function, args, kwargs, policy, task.is_async, body, hooks, self._fan_out)
+        return Call(
+            message, task.function, args, kwargs, policy, task.is_async, body, hooks, self._fan_out, task.signature
+        )
 
     def _load(self, message: Message, name: str) -> tuple[AnyTask, DecoratedBody | None] | Call | Outcome:
         """Return a task that was not registered at the start, or what becomes of its message."""

@@ -69,6 +69,8 @@ class Signature:
             self._signature = signature_of(function)
         except (TypeError, ValueError) as error:
             raise BadTask(f"{function!r} can't be task {name}: {error}. Wrap it in your own function.") from None
+        #: The parameters by which hooks see the arguments. Those of a decorated Django task are not enforced.
+        self.shown = self._signature
         parameters = self._signature.parameters.values()
         self._positional = [
             p.name for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)

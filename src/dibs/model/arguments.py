@@ -1,0 +1,51 @@
+"""A job's arguments by parameter name, for hooks. They are decoded from the message, and only when a hook asks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Protocol
+
+from dibs.errors import BadArguments
+from dibs.model import codec
+from dibs.model.flows import known_arguments
+
+if TYPE_CHECKING:
+    import inspect
+
+    from msgspec import Raw
+
+    from dibs.model.message import Message
+
+
+class Parameters(Protocol):
+    """The part of a task's `Signature` that names and decodes arguments."""
+
+    shown: inspect.Signature
+
+    def decode_each(
+        self, args: Sequence[Raw | None], kwargs: Mapping[str, Raw | None]
+    ) -> tuple[list[Any], dict[str, Any]]:
+        """Decode the JSON of each argument."""
+        ...
+
+
+def read_arguments(message: Message, signature: Parameters | None) -> dict[str, Any]:
+    """Return the arguments as the task receives them, with `...` for one that waits for another job.
+
+    If the parameters are unknown or do not fit, return those of `def task(*args, **kwargs)`, as plain JSON.
+    """
+    if message.task is None:
+        return {}
+    args, kwargs = known_arguments(message)
+    if signature is not None:
+        with suppress(BadArguments, TypeError):  # another app prepared the call, or a decorator adds arguments
+            positional, named = signature.decode_each(args, kwargs)
+            bound = signature.shown.bind(*positional, **named)
+            bound.apply_defaults()
+            return bound.arguments
+    return {"args": tuple(map(_plain, args)), "kwargs": {name: _plain(value) for name, value in kwargs.items()}}
+
+
+def _plain(value: Raw | None) -> Any:
+    return ... if value is None else codec.decode(bytes(value))
