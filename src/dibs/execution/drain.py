@@ -17,6 +17,7 @@ from dibs.client.gating import Gating
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
+from dibs.execution.outcome_log import describe_failure, write
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
 from dibs.ledger.job_info import Note
@@ -141,6 +142,8 @@ def _run(
         raise
     finally:
         consumer.settle([(delivery, outcome)])
+    if (entry := describe_failure(delivery.message, outcome)) is not None:
+        write(entry)
     return outcome
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from dibs.brokers.contract import Queue
 from dibs.client.gating import Gating
+from dibs.execution.outcome_log import LogEntry
 from dibs.ledger.job_info import Note
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
@@ -81,6 +82,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     hooks: list[str] = []
     #: See `Member.catalog`.
     catalog: bytes = b""
+    #: Whether the app has a handler for the logger `dibs.outcomes`.
+    logs_outcomes: bool = False
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):
@@ -159,6 +162,19 @@ class Lingering(msgspec.Struct, frozen=True, tag=21, array_like=True):
     outcome: Outcome
 
 
+class LogOutcome(msgspec.Struct, frozen=True, tag=30, array_like=True):
+    """To an executor: pass this entry to the logger `dibs.outcomes`."""
+
+    number: int
+    entry: LogEntry
+
+
+class OutcomeLogged(msgspec.Struct, frozen=True, tag=31, array_like=True):
+    """From an executor: the app's handlers have had this entry."""
+
+    number: int
+
+
 Frame = (
     Setup
     | Start
@@ -176,6 +192,8 @@ Frame = (
     | Warned
     | OverMemory
     | Lingering
+    | LogOutcome
+    | OutcomeLogged
 )
 
 

@@ -5,17 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
-from dibs.model.message import Delivery, Message
-from dibs.model.raised import gist, raised_in
-from dibs.model.url import mask
+from dibs.execution.outcome_log import describe
+from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, Dead, Outcome, RetryIn
 from dibs.text.commands import command
 from dibs.text.logformat import TextFormatter, one_line
 
 log = logging.getLogger("dibs.worker")
-
-#: The start of the error text of a raised exception. Other texts come from a job that asked to be buried.
-_TRACEBACK = "Traceback (most recent call last):\n"
 
 
 def report(delivery: Delivery, outcome: Outcome) -> None:
@@ -36,23 +32,12 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
                 )
         case RetryIn(message=again, run=None) if again.headers != message.headers:
             pass  # requeued only to store its tags or keys
-        case RetryIn(delay=delay, message=next_message):
-            text = "job will be tried again delay=%.1fs job=%s task=%s queue=%s attempt=%d error=%s"
-            error = next_message.error or ""
-            log.warning(text, delay, *fields, _gist(message, error), extra=_details(message, outcome, error))
-        case Dead(reason=reason, error=error):
-            if reason == "bad-arguments" and error.startswith("Parameter "):
-                error = error.partition(": ")[0]  # the rest may quote the invalid argument
-            text = "job set aside reason=%s job=%s task=%s queue=%s attempt=%d error=%s"
-            log.error(text, reason, *fields, _gist(message, error), extra=_details(message, outcome, error))
+        case RetryIn() | Dead():
+            entry = describe(message, outcome)
+            details = {"failed_job": message.id, "traceback": entry.traceback}
+            log.log(entry.level, entry.text, *entry.values, extra=details)
         case Cancelled():
             log.info("job cancelled job=%s task=%s queue=%s attempt=%d", *fields)
-
-
-def _details(message: Message, outcome: RetryIn | Dead, error: str) -> dict[str, str]:
-    """Return the extra fields of a failure's record. Without a run, the traceback is from an earlier attempt."""
-    is_shown = outcome.run is not None and not message.is_private and _TRACEBACK in error
-    return {"failed_job": message.id, "traceback": mask(error).rstrip() if is_shown else ""}
 
 
 def configure_logging(app: str, url: str | None, *, as_json: bool) -> None:
@@ -85,14 +70,3 @@ def suggest_commands(app: str, url: str | None) -> None:
 def ids(deliveries: Iterable[Delivery]) -> str:
     """Return the ids of the jobs, for a log line."""
     return ",".join(one_line(delivery.message.id) for delivery in deliveries) or "none"
-
-
-def _gist(message: Message, error: str) -> str:
-    """Summarize the exception, or return the last line of another error text.
-
-    For a private job, return only the exception's name.
-    """
-    has_traceback = _TRACEBACK in error  # without one, the job's own text might be mistaken for a name
-    if message.is_private:
-        return one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
-    return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:200])
