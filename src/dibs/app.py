@@ -22,7 +22,7 @@ from dibs.client.search import JobFilters, find_jobs
 from dibs.control import Control
 from dibs.current import IMPORT_WARNING, RUNNING, CurrentJob, message_of
 from dibs.errors import BadOption, BadTask, UnknownTask
-from dibs.execution.hooks import Around, Hooks, Send
+from dibs.execution.hooks import Around, Hooks, JobCall, Send
 from dibs.functions.listener import Listener, make_listener
 from dibs.functions.module import find_app
 from dibs.functions.origins import Origins
@@ -59,7 +59,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 AroundHook = TypeVar(
     "AroundHook", bound=Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 )
-EnqueueHook = TypeVar("EnqueueHook", bound=Callable[[dict[str, Any]], object])
+EnqueueHook = TypeVar(
+    "EnqueueHook", bound=Callable[[dict[str, Any]], object] | Callable[[dict[str, Any], JobCall], object]
+)
 APPS: Registry[Dibs] = Registry()
 
 
@@ -296,13 +298,18 @@ class Dibs:
     def on_enqueue(self, hook: EnqueueHook) -> EnqueueHook:
         """Call `hook(headers)` for each job that this program enqueues, to add JSON values to that dict.
 
+        A hook that requires two positional arguments gets the `JobCall` as the second.
+
         If the hook raises, nothing is stored. `prepare` and `send` do not call it. `aenqueue` calls it in another
         thread, with the caller's context variables.
 
         Raises:
-            BadTask: the hook is `async`, or does not take one argument.
+            BadTask: the hook is `async`, or takes neither one argument nor two.
         """
-        self._hooks.on_enqueue.append(self._accept_hook(hook, "the headers"))
+        from dibs.execution.lifespan import as_enqueue_hook  # noqa: PLC0415 -- keeps `import dibs` light
+
+        self._hooks.on_enqueue.append(as_enqueue_hook(hook))
+        self._origins.record()
         return hook
 
     @overload
@@ -659,7 +666,7 @@ class Dibs:
 
     def _with_headers(self, messages: Sequence[Message]) -> Sequence[Message]:
         if self._hooks.on_enqueue:
-            messages = [self._hooks.add_headers(message) for message in messages]
+            messages = [self._hooks.add_headers(each, self._tasks.get(each.task or "")) for each in messages]
         return [without_draft(message) if message.headers else message for message in messages]
 
     def _send(self, messages: Sequence[Message]) -> Sequence[Message]:

@@ -87,7 +87,9 @@ class TasksApp(DjangoApp):
         options["bury_on"] = (BadReturnValue, *(buried if isinstance(buried, tuple) else [buried]))
         queues = self.config.queues
         queue = task.queue_name if not queues or task.queue_name in queues else main_queue(queues)
-        self.task(function, name=task.module_path, queue=queue, priority=dibs_priority(task.priority), **options)
+        priority = dibs_priority(task.priority)
+        added = self.task(function, name=task.module_path, queue=queue, priority=priority, **options)
+        added.signature.shown = plain_signature(task)
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module, or that is declared for another backend."""

@@ -132,6 +132,9 @@ class _Loop:
             self._take()
 
     async def _run(self, start: Start) -> None:
+        if self._line.outcome_log.pending:
+            for delay in self._line.outcome_log.delays():
+                await asyncio.sleep(delay)
         begun = self._executor.runner.begin(start.message)
         if not isinstance(begun, Call):
             outcome = begun

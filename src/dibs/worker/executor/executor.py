@@ -11,6 +11,7 @@ from typing import Any, NoReturn
 
 from dibs.app import Dibs
 from dibs.execution.lifespan import Lifespan
+from dibs.execution.outcome_log import has_handlers
 from dibs.execution.run import Call
 from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
@@ -76,6 +77,7 @@ class Executor:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         self.leftovers.trace_imported()
+        logs_outcomes = has_handlers()  # before `listen` adds those of dibs
         listen(as_json=self._logs_json)  # after the hooks, which may configure logging
         name_isolated_loggers()
         for warning in app._hooks.check_integrations():  # noqa: SLF001
@@ -91,17 +93,23 @@ class Executor:
                 hooks=app._hooks.names_in_worker(),  # noqa: SLF001
                 schedules=self._schedules,
                 catalog=self._catalog,
+                logs_outcomes=logs_outcomes,
                 gating=app._gating,  # noqa: SLF001
             )
         )
 
     async def stop(self) -> None:
         """Run the stop hooks, and close the broker that the tasks used."""
+        for delay in self.line.outcome_log.delays():  # a stop hook may close what a log handler needs
+            time.sleep(delay)
         await self.lifespan.stop()
         self._app.close()
 
     def run(self, start: Start, interrupter: Interrupter) -> Outcome:
         """Run a job's plain function in a copied context, so that its variables do not leak into the next job."""
+        if self.line.outcome_log.pending:
+            for delay in self.line.outcome_log.delays():
+                time.sleep(delay)
         begun = self.runner.begin(start.message)
         if not isinstance(begun, Call):
             return begun

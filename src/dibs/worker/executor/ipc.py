@@ -25,12 +25,14 @@ from dibs.system.permits import close, keep_private, poll_with_permits, take
 from dibs.system.polling import poll_for
 from dibs.text.logformat import one_line
 from dibs.worker.executor.memory_limit import MemoryLimit
+from dibs.worker.executor.outcome_writer import OutcomeWriter
 from dibs.worker.frames import (
     CancelRuns,
     Finished,
     Frame,
     FrameReader,
     Keep,
+    LogOutcome,
     Lost,
     OverMemory,
     Setup,
@@ -75,6 +77,7 @@ class SupervisorLine:
         self.cancelled: frozenset[int] = frozenset()
         #: Called on the thread that reads a `CancelRuns` frame.
         self.on_cancel: Callable[[], None] = _leave
+        self.outcome_log = OutcomeWriter(self.send)
         self._frames = poll_for(descriptor)
         self._frames_and_permits = poll_with_permits(descriptor, permits)
         #: Whether the supervisor has sent `Stop`.
@@ -135,6 +138,8 @@ class SupervisorLine:
                 case CancelRuns(numbers=numbers):
                     self.cancelled = frozenset(numbers)
                     self.on_cancel()
+                case LogOutcome():
+                    self.outcome_log.add(frame)
                 case Keep():
                     continue
                 case _:

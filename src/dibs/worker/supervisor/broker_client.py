@@ -22,6 +22,7 @@ from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.consuming import consume
 from dibs.worker.supervisor.crashes import OF_ANY_CAUSE, OF_DEATHS
+from dibs.worker.supervisor.outcome_sender import OutcomeSender
 from dibs.worker.supervisor.pause import RetryPause
 from dibs.worker.supervisor.report import ids, report
 from dibs.worker.supervisor.scheduling import Scheduling
@@ -67,12 +68,14 @@ class BrokerClient:
         self.returns = OF_DEATHS
         self.has_atomic_settle = True
         self.scheduling = Scheduling()
+        self.outcome_log = OutcomeSender()
 
     def connect(self, ready: Ready, options: WorkerOptions) -> None:
         """Connect to the app's broker. Raises the same errors as `consume`."""
         self._broker, self._consumer, self.queues = consume(ready, options)
         self.tasks = tuple(ready.tasks)
         self._on_dead = ready.on_dead
+        self.outcome_log.is_wanted = ready.logs_outcomes
         if options.is_burst:
             self._drain_check = DrainCheck(self._broker, self.queues)
         else:  # a burst worker must know that no claim is under way when it counts the queues
@@ -136,6 +139,7 @@ class BrokerClient:
             self.ended[Done] += 1
             return
         report(delivery, outcome)
+        self.outcome_log.add(delivery.message, outcome)
         if not isinstance(outcome, RetryIn) or outcome.run is not None:
             self.ended[type(outcome)] += 1
 

@@ -25,6 +25,7 @@ from dibs.worker.frames import (
     Finished,
     Frame,
     Lingering,
+    OutcomeLogged,
     Overdue,
     OverMemory,
     ProgressFrame,
@@ -128,7 +129,7 @@ class Supervisor:
             self._selector.register(signals, selectors.EVENT_READ, None)
             try:
                 self._replace()
-                while not self._shutdown.is_there(is_idle=self._slots.is_idle and not self._client.has_outcomes):
+                while not self._shutdown.is_there(is_idle=self._is_idle):
                     self._turn()
             finally:
                 self._clean_up()
@@ -143,6 +144,13 @@ class Supervisor:
     def is_to_restart(self) -> bool:
         """Whether the worker stopped in order to restart."""
         return self._shutdown.is_to_restart
+
+    @property
+    def _is_idle(self) -> bool:
+        client = self._client
+        return (
+            self._slots.is_idle and not client.has_outcomes and not client.outcome_log.is_busy(self._slots.children)
+        )
 
     # A turn
 
@@ -161,6 +169,7 @@ class Supervisor:
             self._snapshots.is_stale = True
             self._resize()
             self._reap()
+        self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
         self._replace()
         self._collector.tell()
         self._client.record()
@@ -176,7 +185,7 @@ class Supervisor:
         children = self._slots.children
         waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
         waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now)]
-        waits += [self._collector.timeout(now), self._snapshots.timeout(now)]
+        waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
@@ -227,6 +236,8 @@ class Supervisor:
                 self._on_overdue(child, number)
             case Lingering(number=number, outcome=outcome):
                 child.mark_lingering(number, outcome)
+            case OutcomeLogged(number=number):
+                self._client.outcome_log.confirm(child, number)
             case RecycleRequest():
                 child.wear_out("a thread was interrupted")
             case OverMemory(used_bytes=used):
@@ -316,6 +327,7 @@ class Supervisor:
             for delivery, outcome in ended:
                 self._client.end(delivery, outcome)
             self._client.record()  # before any assigned job starts, because it may kill this worker
+            self._client.outcome_log.send(self._slots.children, self._options.slots)
         if deliveries:
             self._snapshots.is_stale = True
         if deliveries or not self._slots.is_idle:
@@ -338,6 +350,8 @@ class Supervisor:
         """Start executors to replace dead or worn ones, and for suspects. Stop the surplus ones."""
         self._slots.start_suspects()
         if self._shutdown.is_begun:
+            if self._client.outcome_log.asks_for_executor(self._slots.children) and not self._spawn_pause.is_on:
+                self._spawn()
             return
         while not self._spawn_pause.is_on and self._slots.lacks_executors:
             self._spawn()
