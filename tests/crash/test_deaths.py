@@ -132,7 +132,7 @@ def test_a_job_that_kills_its_executor_is_set_aside_after_three_crashes(stage: S
     assert letter.error.startswith("Crash 3 of 3. The executor died while it ran this job: ")
     assert letter.message.crashes == 3
     assert len([event for event in stage.events("start") if event.key == "killer"]) == 3
-    assert worker.executors
+    until(lambda: worker.executors)
 
 
 def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:

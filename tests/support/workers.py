@@ -1,4 +1,4 @@
-"""Real workers as real processes, for tests that kill them."""
+"""Real workers as real processes, for tests that kill them. With `DIBS_TEST_PRELOAD=1`, all get `--preload`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from types import TracebackType
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
+_OPTIONS = ["--preload"] if os.environ.get("DIBS_TEST_PRELOAD") else []
 
 
 class Worker:
@@ -24,7 +25,7 @@ class Worker:
         self._log = directory / f"worker-{len(list(directory.iterdir()))}.log"
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                [python, "-m", "dibs", "worker", *arguments],
+                [python, "-m", "dibs", "worker", *arguments, *_OPTIONS],
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 env={**os.environ, **env},
@@ -54,6 +55,15 @@ class Worker:
     @property
     def executors(self) -> list[int]:
         """Process ids of its executors."""
+        return [pid for pid in self._children if not _is_template(pid)]
+
+    @property
+    def templates(self) -> list[int]:
+        """The process id of its template, if it has one."""
+        return [pid for pid in self._children if _is_template(pid)]
+
+    @property
+    def _children(self) -> list[int]:
         found = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text().split()
         return [int(pid) for pid in found]
 
@@ -69,14 +79,21 @@ class Worker:
 
     def kill(self) -> None:
         """Kill the supervisor, and see that nothing of its tree is left."""
-        executors = self.executors
+        children = self._children
         self._process.kill()
         self._process.wait()
-        until(lambda: not any(is_alive(pid) for pid in executors))
+        until(lambda: not any(is_alive(pid) for pid in children))
 
     def wait(self, timeout: float = 30.0) -> int:
         """Wait for its end and return the exit code."""
         return self._process.wait(timeout)
+
+
+def _is_template(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/comm").read_bytes() == b"dibs-template\n"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def is_alive(pid: int) -> bool:

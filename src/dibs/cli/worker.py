@@ -70,6 +70,9 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser.add_argument(
         "-p", "--processes", type=int, metavar="N", help="executors, up to 10,000 (default: one per available CPU)"
     )
+    parser.add_argument(
+        "--preload", action="store_true", help="import the app once and fork the executors from it (Linux only)"
+    )
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
     parser.add_argument(
         "--reload", action="store_true", help="restart when a .py file under the working directory changes"
@@ -117,6 +120,7 @@ def run(options: argparse.Namespace) -> int:
         grace=options.grace,
         max_memory=options.max_memory,
         max_jobs=options.max_jobs,
+        preloads=options.preload,
         metrics=options.metrics,
         is_verbose=options.verbose or is_terminal,
         logs_json=options.log == "json",

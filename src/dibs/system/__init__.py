@@ -11,6 +11,7 @@ from the rest of dibs.
     polling, fifos           wake-ups within a process and between processes
     waits                    long waits that Ctrl-C can interrupt
     children, parent         a supervisor's side of a child process, and the child's side
+    forking                  children that another child forks
     sockets, permits, loops  the channels between those two, and reading one from any event loop
     signals, state           signals, and the kernel's state that a job can change
     processes, cpus          facts, each of which may be unknown

@@ -1,7 +1,8 @@
 """The entry point of an executor: a child process that imports the app and runs jobs in its slots.
 
 It communicates only with its supervisor, never with the queue that its jobs come from, and dies with the supervisor.
-Started as `python -m dibs.worker.main SOCKET PERMITS`, where both arguments are descriptors.
+Started as `python -m dibs.worker.main SOCKET PERMITS [template]`, where the first two arguments are descriptors. A
+template stops after the import, and each executor that it forks continues from there.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
 
 
-def main(descriptor: int, permits: int) -> None:
+def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     """Import the app, report that to the supervisor, and run jobs until the supervisor sends `Stop`."""
     die_with_parent()  # so that no job runs on here after another worker has taken it over
     accept(WAKING)
@@ -37,7 +38,7 @@ def main(descriptor: int, permits: int) -> None:
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
     at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     line = SupervisorLine(claim_socket(descriptor), permits)
-    executor = _load(line)
+    executor = _load(line, is_template=is_template)
     if executor.needs_loop:
         from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
@@ -46,18 +47,25 @@ def main(descriptor: int, permits: int) -> None:
         serve(executor)
 
 
-def _load(line: SupervisorLine) -> Executor:
+def _load(line: SupervisorLine, *, is_template: bool) -> Executor:
     setup = line.set_up()
     try:
         if setup.logs_json:
             from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
 
             keep_lines_whole()  # before the app's log handlers take the streams
+        template = None
+        if is_template:
+            from dibs.worker.executor.template import Template  # noqa: PLC0415
+
+            template = Template(line)
         isolation = Isolation(setup.slots, line.warn)
         leftovers = Leftovers(line)
         app = import_app(setup, line)
         for task in app.tasks.values():
             task.signature.resolve()
+        if template is not None:
+            template.serve()
         return Executor(line, app, setup, isolation, leftovers)
     except DibsError as error:
         line.send(StartFailed(str(error)))
@@ -67,4 +75,4 @@ def _load(line: SupervisorLine) -> Executor:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]))
+    main(int(sys.argv[1]), int(sys.argv[2]), is_template=sys.argv[3:] == ["template"])

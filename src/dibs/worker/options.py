@@ -9,6 +9,7 @@ import msgspec
 from dibs.errors import BadOption
 from dibs.model.message import LONGEST_DELAY
 from dibs.system.cpus import usable_cpus
+from dibs.system.forking import CAN_ADOPT
 from dibs.system.processes import reports_memory
 
 #: Seconds that running jobs get to finish after SIGTERM: less than the 30 s that Kubernetes waits by default.
@@ -49,6 +50,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     max_memory: int | None = None
     #: An executor is replaced after this many jobs. None means no limit.
     max_jobs: int | None = None
+    #: Import the app once, in a template process, and fork the executors from it.
+    preloads: bool = False
     #: The `[HOST:]PORT` on which to serve metrics and health checks. None disables them.
     metrics: str | None = None
     #: Also log the jobs that succeed.
@@ -80,8 +83,13 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
         for flag, number in (("--max-jobs", self.max_jobs), ("--max-memory", self.max_memory)):
             if number is not None and number >= 2**64:  # the frame to an executor cannot carry it
                 raise BadOption(f"{flag} {number}: must be below 2**64. Omit it for no limit.")
+        self._check_system()
+
+    def _check_system(self) -> None:
         if self.max_memory is not None and not reports_memory():
             raise BadOption("--max-memory: this system does not report how much memory a process uses (no /proc).")
+        if self.preloads and not CAN_ADOPT:
+            raise BadOption("--preload works only on Linux. Omit it, and each executor imports the app itself.")
 
     @property
     def executors(self) -> int:

@@ -70,12 +70,16 @@ class ProcessGroup:
         self._lifeline = os.pipe()
         try:
             source = subprocess.DEVNULL if sys.platform == "linux" else self._lifeline[0]
-            self._process = subprocess.Popen(command, pass_fds=descriptors, start_new_session=True, stdin=source)
+            process = subprocess.Popen(command, pass_fds=descriptors, start_new_session=True, stdin=source)
         except OSError:
             self.close()
             raise
+        self._take_charge(process.pid, process)
+
+    def _take_charge(self, pid: int, process: subprocess.Popen[bytes] | None) -> None:
+        self._process = process
         #: The child, which leads the group.
-        self.pid = self._process.pid
+        self.pid = pid
         self._exit: Exit | None = None
         self._is_killed = False
         if sys.platform == "linux":
@@ -127,7 +131,9 @@ class ProcessGroup:
         if self._exit is None:
             pid, status, usage = os.wait4(self.pid, flags)
             if pid:
-                self._process.returncode = code = os.waitstatus_to_exitcode(status)
+                code = os.waitstatus_to_exitcode(status)
+                if self._process is not None:
+                    self._process.returncode = code
                 self._exit = Exit(code, usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024))
         return self._exit
 
@@ -135,6 +141,14 @@ class ProcessGroup:
         """Close the pipe, which kills any process that is left in the group."""
         for end in self._lifeline:
             os.close(end)
+
+
+class AdoptedGroup(ProcessGroup):
+    """The group of a child that this process has adopted. See `forking.py`."""
+
+    def __init__(self, pid: int) -> None:
+        self._lifeline = os.pipe()
+        self._take_charge(pid, None)
 
 
 def allow_descriptors(count: int) -> None:
@@ -145,13 +159,14 @@ def allow_descriptors(count: int) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard if 0 <= hard < count else count, hard))
 
 
-def reap_orphans(own: Collection[int]) -> None:
+def reap_orphans(own: Collection[int], *, is_adopting: bool = False) -> None:
     """Reap the dead orphans that this process inherits if it is process 1, as in a container.
 
     Args:
         own: the pids of children that the caller reaps itself, because it needs their exit status.
+        is_adopting: whether it inherits them anyway, after `forking.adopt_orphans`.
     """
-    if sys.platform == "linux" and os.getpid() == 1:
+    if sys.platform == "linux" and (is_adopting or os.getpid() == 1):
         with suppress(ChildProcessError):  # no child is left
             while (dead := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and dead.si_pid not in own:
                 os.waitpid(dead.si_pid, 0)

@@ -192,7 +192,7 @@ def allow_descriptors(count: int) -> None:
     """Do nothing: Windows has no such limit for handles."""
 
 
-def reap_orphans(own: Collection[int]) -> None:
+def reap_orphans(own: Collection[int], *, is_adopting: bool = False) -> None:
     """Do nothing: on Windows, no process inherits orphans."""
 
 

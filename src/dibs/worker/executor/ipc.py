@@ -46,6 +46,8 @@ from dibs.worker.frames import (
 _READ_BYTES = 64 * 1024
 #: The most descriptors that come with one read.
 _DESCRIPTORS = 16
+#: Bound before a preloaded app can patch it with gevent.
+_Socket = socket.socket
 
 
 class SupervisorLine:
@@ -55,13 +57,19 @@ class SupervisorLine:
     """
 
     def __init__(self, descriptor: int, permits: int) -> None:
-        self._socket = socket.socket(fileno=descriptor)
-        self._socket.set_inheritable(False)
-        #: The supervisor's name.
-        self.worker = f"{socket.gethostname()}:{parent_pid()}"
         #: Held by the thread that waits for frames.
         self.reading = threading.Lock()
         self._sending = threading.Lock()
+        self.connect(descriptor, permits)
+        at_fork(after_in_child=self._close)
+
+    def connect(self, descriptor: int, permits: int) -> None:
+        """Begin on these channels. An executor calls this after its fork, which has closed the template's."""
+        self._socket = _Socket(fileno=descriptor)
+        self._socket.setblocking(True)  # whatever default timeout a preloaded app has set
+        self._socket.set_inheritable(False)
+        #: The supervisor's name.
+        self.worker = f"{socket.gethostname()}:{parent_pid()}"
         self._inbox = FrameReader()
         self._starts: deque[Start] = deque()
         #: The pipe from which permits are read, one at a time.
@@ -86,7 +94,6 @@ class SupervisorLine:
         #: The limit applies after the first job. Otherwise an app that is too large by itself would run nothing.
         self._has_finished = False
         self._is_over_memory = False
-        at_fork(after_in_child=self._close)
 
     def fileno(self) -> int:
         """Return the socket's descriptor, which is readable when frames have arrived."""
@@ -100,6 +107,13 @@ class SupervisorLine:
         if setup.max_memory is not None:
             self._memory_limit = MemoryLimit(setup.max_memory)
         return setup
+
+    def wait_for_descriptors(self, count: int) -> list[int]:
+        """Wait until the supervisor has sent this many descriptors, and hand them to the caller."""
+        while len(self._kept) < count:
+            self._receive()
+        taken, self._kept = self._kept[:count], self._kept[count:]
+        return taken
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait for a frame, or for a permit for `take`. Return whether one arrived within `timeout` seconds."""

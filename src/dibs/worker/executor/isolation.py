@@ -47,7 +47,6 @@ class Isolation:
     def __init__(self, slots: int, warn: Callable[[str, str, str], None]) -> None:
         self._slots = slots
         self._warn = functools.cache(warn)
-        self._depth = FORKS.depth
         self._main_thread = get_ident()
         self._lock = threading.RLock()
         self._is_restoring = False
@@ -67,6 +66,7 @@ class Isolation:
 
     def save(self) -> None:
         """Save the current state as the one in which every job starts."""
+        self._depth = FORKS.depth
         self._directory = SavedDirectory()
         self._umask = os.umask(0o077)
         os.umask(self._umask)

@@ -14,6 +14,7 @@ from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
 from dibs.system import permits
 from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descriptors
+from dibs.system.forking import adopt
 from dibs.system.processes import find_group, resident_bytes
 from dibs.system.sockets import connected_pair
 from dibs.text.logformat import one_line
@@ -56,25 +57,48 @@ def make_room_for(executors: int) -> None:
     allow_descriptors(executors * _DESCRIPTORS_PER_EXECUTOR + _SPARE_DESCRIPTORS)
 
 
+class Channels:
+    """The socket and the pipe of permits between the supervisor and one executor."""
+
+    def __init__(self) -> None:
+        self.socket, self.theirs = connected_pair()
+        self.socket.setblocking(False)
+        self.permits, self.permit_writer = permits.open_permits()
+
+    def close(self) -> None:
+        """Close all ends."""
+        self.socket.close()
+        self.theirs.close()
+        permits.close(self.permits)
+        permits.close(self.permit_writer)
+
+
 class Child:
     """One executor process. Other modules read its fields, but change them only through its methods.
 
     Sending never blocks: frames that the socket does not accept wait in an outbox.
+
+    Args:
+        forked: the channels and the pid of an executor that the template has forked. Otherwise a program is started.
+        is_template: start the template, which takes no jobs.
     """
 
-    def __init__(self, setup: Setup, max_jobs: int | None = None) -> None:
-        self._socket, theirs = connected_pair()
-        self._socket.setblocking(False)
-        self._permits, self._permit_writer = permits.open_permits()
+    def __init__(
+        self,
+        setup: Setup,
+        max_jobs: int | None = None,
+        *,
+        forked: tuple[Channels, int] | None = None,
+        is_template: bool = False,
+    ) -> None:
+        self._channels = channels = forked[0] if forked else Channels()
+        self._socket, self._permits, self._permit_writer = channels.socket, channels.permits, channels.permit_writer
         try:
-            # -P: a user's file with the name of a standard module must not shadow that module during the start.
-            command = [sys.executable, "-P", "-m", "dibs.worker.main", str(theirs.fileno()), str(self._permits)]
-            self._group = ProcessGroup(command, [theirs, self._permits])
+            self._group = adopt(forked[1]) if forked else _start(channels, is_template=is_template)
         except OSError:
-            self._close_channels()
+            channels.close()
             raise
-        finally:
-            theirs.close()
+        channels.theirs.close()
         self._inbox = FrameReader()
         self._outbox = bytearray()
         #: Whether the supervisor is waiting for the socket to become writable.
@@ -377,13 +401,14 @@ class Child:
 
     def close(self) -> None:
         """Close the socket and the pipes, which kills any process that is left in the group."""
-        self._close_channels()
+        self._channels.close()
         self._group.close()
 
-    def _close_channels(self) -> None:
-        self._socket.close()
-        permits.close(self._permits)
-        permits.close(self._permit_writer)
+
+def _start(channels: Channels, *, is_template: bool) -> ProcessGroup:
+    # -P: a user's file with the name of a standard module must not shadow that module during the start.
+    command = [sys.executable, "-P", "-m", "dibs.worker.main", str(channels.theirs.fileno()), str(channels.permits)]
+    return ProcessGroup(command + ["template"] * is_template, [channels.theirs, channels.permits])
 
 
 class ExecutorExit:

@@ -21,6 +21,7 @@ from dibs.brokers.url import scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.outcome import Done, Outcome, Released
 from dibs.system.children import reap_orphans
+from dibs.system.cpus import usable_cpus
 from dibs.worker.frames import (
     Finished,
     Frame,
@@ -48,6 +49,7 @@ from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executor
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.template import Template
 from dibs.worker.supervisor.watchdog import Watchdog
 
 if TYPE_CHECKING:
@@ -85,6 +87,7 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
         self._client = BrokerClient(self._selector)
+        self._template = Template(self._selector, self._on_frame) if options.preloads else None
         self._watchdog = Watchdog()
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
@@ -164,6 +167,9 @@ class Supervisor:
                 has_signal = True
             elif isinstance(key.data, Child):
                 self._on_child(key.data, events)
+            elif isinstance(key.data, Template):
+                self._on_template(key.data)
+                has_signal = True  # the new executor may have died already
         if has_signal:  # last, because it closes the sockets of dead executors, which this turn's events may name
             self._signals.clear()
             self._snapshots.is_stale = True
@@ -309,6 +315,7 @@ class Supervisor:
         if self._health is not None:
             self._health.has_executor = True
             self._health.know(ready)
+        self._replace()  # the executors that `_may_spawn` has held back
         log.info(
             "worker ready worker=%s broker=%s queues=%s slots=%d tasks=%d",
             f"{socket.gethostname()}:{os.getpid()}",
@@ -353,7 +360,7 @@ class Supervisor:
             if self._client.outcome_log.asks_for_executor(self._slots.children) and not self._spawn_pause.is_on:
                 self._spawn()
             return
-        while not self._spawn_pause.is_on and self._slots.lacks_executors:
+        while self._slots.lacks_executors and self._may_spawn():
             self._spawn()
         for child in self._slots.retire():
             self._recall(child)
@@ -370,6 +377,14 @@ class Supervisor:
             else:
                 log.warning("the last executor stays; to stop the worker send SIGTERM slots=%d", self._slots.total)
 
+    def _may_spawn(self) -> bool:
+        """Return whether an executor may be started now. More imports than CPUs would delay the first job."""
+        if self._spawn_pause.is_on:
+            return False
+        if self._template is not None:
+            return not self._template.is_asked
+        return self._client.is_connected or len(self._slots.children) < usable_cpus()
+
     def _spawn(self) -> None:
         options = self._options
         make_room_for(len(self._slots.children) + 1)
@@ -383,13 +398,28 @@ class Supervisor:
             options.max_memory,
         )
         try:
-            child = Child(setup, options.max_jobs)
+            if self._template is None:
+                self._add(Child(setup, options.max_jobs))
+            else:
+                self._template.ask(setup)
         except OSError as error:
             if not self._client.is_connected:
                 raise
-            self._note_failed_start()
+            self._on_not_started(error)
+
+    def _on_template(self, template: Template) -> None:
+        try:
+            if (child := template.receive(self._options.max_jobs)) is not None:
+                self._add(child)
+        except OSError as error:
+            self._on_not_started(error)
+
+    def _on_not_started(self, error: OSError) -> None:
+        self._note_failed_start()
+        if not self._shutdown.is_begun:
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
-            return
+
+    def _add(self, child: Child) -> None:
         child.set_quarantine(is_on=self._slots.lacks_quarantine)
         self._slots.children.append(child)
         self._selector.register(child, selectors.EVENT_READ, child)
@@ -406,7 +436,14 @@ class Supervisor:
         for child in list(self._slots.children):
             if (death := child.reap()) is not None:
                 self._bury(child, death)
-        reap_orphans([child.pid for child in self._slots.children])
+        pids = [child.pid for child in self._slots.children]
+        if (template := self._template) is None:
+            reap_orphans(pids)
+            return
+        if (death := template.reap()) is not None and not pids and not self._client.is_connected:
+            self._fail(AppNotFound(f"The template died while it imported {self._options.app}: {death}."))
+        if not template.is_asked:  # until it has answered, the new executor looks like an orphan
+            reap_orphans(pids + template.pids, is_adopting=True)
 
     def _bury(self, child: Child, death: ExecutorExit) -> None:
         self._read_last(child)
@@ -528,6 +565,8 @@ class Supervisor:
             self._client.close(self._shutdown.timeout)
         finally:
             end_executors([child for child in self._slots.children if child not in busy])
+            if self._template is not None:
+                self._template.close()
             self._client.disconnect()
             self._selector.close()
             for child in self._slots.children:

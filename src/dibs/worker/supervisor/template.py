@@ -1,0 +1,118 @@
+"""The supervisor's handle to the template of `--preload`. `executor/template.py` is the other side.
+
+Forked executors are the supervisor's own children, so the template's death does not affect them. The next request
+then starts a new template. No call waits for the template, because it runs user code.
+"""
+
+from __future__ import annotations
+
+import logging
+import selectors
+from collections.abc import Callable
+
+import msgspec
+
+from dibs.system.forking import PID, adopt_orphans
+from dibs.worker.frames import Frame, Setup
+from dibs.worker.supervisor.child import Channels, Child, ExecutorExit
+
+log = logging.getLogger("dibs.worker")
+
+
+class Template:
+    """Asks for one executor at a time. It registers its sockets in the selector, with itself as their data."""
+
+    def __init__(self, selector: selectors.BaseSelector, on_frame: Callable[[Child, Frame], None]) -> None:
+        self._selector = selector
+        self._on_frame = on_frame
+        self._process: Child | None = None
+        #: The channels and the first frame of the executor that was requested.
+        self._request: tuple[Channels, Setup] | None = None
+
+    @property
+    def pids(self) -> list[int]:
+        """The template's process id, if it runs."""
+        return [] if self._process is None else [self._process.pid]
+
+    @property
+    def is_asked(self) -> bool:
+        """Whether an executor was requested and has not answered."""
+        return self._request is not None
+
+    def ask(self, setup: Setup) -> None:
+        """Request an executor, and start the template if there is none."""
+        if self._process is None:
+            adopt_orphans()
+            self._process = Child(setup, is_template=True)
+            self._selector.register(self._process, selectors.EVENT_READ, self)
+        channels = Channels()
+        try:
+            self._process.keep_open([channels.theirs.fileno(), channels.permits])
+        except OSError:
+            channels.close()
+            raise
+        channels.theirs.close()
+        self._request = channels, setup
+        self._selector.register(channels.socket, selectors.EVENT_READ, self)
+
+    def receive(self, max_jobs: int | None) -> Child | None:
+        """Handle the template's frames, and return the requested executor if it has answered.
+
+        Raises:
+            OSError: the executor will not come.
+        """
+        self._read()
+        if self._request is None:
+            return None
+        channels, setup = self._request
+        try:
+            answer = channels.socket.recv(PID.size)
+        except BlockingIOError:
+            return None
+        except ConnectionError:
+            answer = b""
+        self._request = None
+        self._selector.unregister(channels.socket)
+        if len(answer) < PID.size:
+            channels.close()
+            raise ChildProcessError("the template did not fork it")
+        return Child(setup, max_jobs, forked=(channels, PID.unpack(answer)[0]))
+
+    def _read(self) -> None:
+        process = self._process
+        if process is None or process not in self._selector.get_map():
+            return
+        try:
+            for frame in process.read():
+                self._on_frame(process, frame)
+        except msgspec.DecodeError as error:
+            log.error("template killed: invalid message pid=%d error=%s", process.pid, error)
+        else:
+            if not process.is_silent and not process.is_refused:
+                return
+        self._selector.unregister(process)
+        process.kill()  # a thread of the import could keep it from exiting
+
+    def reap(self) -> ExecutorExit | None:
+        """Return how the template died, unless it is alive or has reported that it cannot import the app."""
+        process = self._process
+        if process is None or (death := process.reap()) is None:
+            return None
+        self._read()
+        if process in self._selector.get_map():
+            self._selector.unregister(process)
+        process.close()
+        self._process = None
+        if process.is_refused:
+            return None
+        log.warning("template died; the next executor needs a new import pid=%d cause=%s", process.pid, death)
+        return death
+
+    def close(self) -> None:
+        """Kill the template. A requested executor exits when its socket closes."""
+        if self._process is not None:
+            self._process.kill()
+            self._process.reap(is_waiting=True)
+            self._process.close()
+        if self._request is not None:
+            self._request[0].close()
