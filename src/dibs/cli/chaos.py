@@ -92,6 +92,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         help="check unique jobs and limits instead of schedules (without a value: enforced)",
     )  # fmt: skip
     checks.add_argument("--flows", action="store_true", help="check flows instead of schedules")
+    parser.add_argument("--preload", action="store_true", help="start the workers with --preload")
     parser.add_argument(
         "--kill-broker",
         metavar="COMMAND",
@@ -130,6 +131,7 @@ def run(options: argparse.Namespace) -> int:
             kill_broker=options.kill_broker,
             start_broker=options.start_broker,
             timeout=options.patience,
+            preloads=options.preload,
             is_json=options.json,
         )
     )

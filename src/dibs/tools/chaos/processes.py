@@ -55,7 +55,10 @@ class UnexpectedExit(msgspec.Struct, frozen=True):
 class Processes:
     """Keeps a process running in every post. The caller must call `kill_all` at the end."""
 
-    def __init__(self, directory: Path, evidence: Path, url: str, *, module: str = "tasks") -> None:
+    def __init__(
+        self, directory: Path, evidence: Path, url: str, *, module: str = "tasks", preloads: bool = False
+    ) -> None:
+        self._preloads = preloads
         self._module = f"dibs.tools.chaos.{module}"
         self._directory = directory
         self._evidence = evidence
@@ -123,7 +126,7 @@ class Processes:
         return post in self._frozen
 
     def executors(self, worker: Post) -> list[int]:
-        """Return the process ids of a worker's executors."""
+        """Return the process ids of a worker's executors, and of its template if it has one."""
         pid = self._living[worker].pid
         try:
             return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
@@ -224,6 +227,7 @@ class Processes:
             app, processes, slots = WORKERS[post.number]
             command = ["dibs", "worker", f"{self._module}:{app}"]
             command += ["-p", str(processes), "-c", str(slots), "--grace", str(_GRACE)]
+            command += ["--preload"] * self._preloads
         self._started += 1
         output = self._directory / f"{post.kind}-{post.number}-{self._started:04}.log"
         self._living[post] = Process(*command, env=env, output=output)

@@ -82,6 +82,8 @@ class ChaosOptions(msgspec.Struct, frozen=True, kw_only=True):
     timeout: float = 240.0
     #: Print the report as JSON, and the progress to standard error.
     is_json: bool = False
+    #: Start the workers with `--preload`.
+    preloads: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.timeout <= 86400:
@@ -108,7 +110,7 @@ def run_chaos(options: ChaosOptions) -> int:
         url = options.url or of_file(str(directory / "dibs.db"))
         app.use(url)
         module = "flow_tasks" if options.plan.has_flows else "series_tasks" if options.plan.limits else "tasks"
-        fleet = Processes(directory, evidence, url, module=module)
+        fleet = Processes(directory, evidence, url, module=module, preloads=options.preloads)
         trial = _Trial(options, directory, fleet, evidence, interruption)
         stack.callback(trial.leave)
         return trial.run()
