@@ -357,7 +357,7 @@ class Supervisor:
         """Start executors to replace dead or worn ones, and for suspects. Stop the surplus ones."""
         self._slots.start_suspects()
         if self._shutdown.is_begun:
-            if self._client.outcome_log.asks_for_executor(self._slots.children) and not self._spawn_pause.is_on:
+            if self._client.outcome_log.asks_for_executor(self._slots.children) and self._may_spawn():
                 self._spawn()
             return
         while self._slots.lacks_executors and self._may_spawn():
