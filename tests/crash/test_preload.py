@@ -106,6 +106,34 @@ def test_the_app_is_imported_once_and_executors_share_no_seed_or_id(tmp_path):
     assert "WARNING" not in worker.log
 
 
+def test_an_executor_ends_its_threads_exit_functions_and_files(tmp_path):
+    shop = Shop(
+        tmp_path,
+        """
+        import atexit, threading
+
+        files = [open("early", "a")]
+        files[0].write("import ")
+        atexit.register(lambda: [file.write("atexit") for file in files])
+
+        def finish():
+            threading.main_thread().join()
+            files[1].write("thread ")
+
+        @app.on_start
+        def begin():
+            files.append(open("late", "a"))
+            threading.Thread(target=finish).start()
+        """,
+    )
+
+    with shop.worker("--preload", "-p", "1", "--burst") as worker:
+        assert worker.wait(120) == 0
+
+    assert (tmp_path / "early").read_text() == "import atexit"
+    assert (tmp_path / "late").read_text() == "thread atexit"
+
+
 def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_path):
     shop = Shop(
         tmp_path,

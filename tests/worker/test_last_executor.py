@@ -30,7 +30,8 @@ def test_a_worker_without_an_executor_is_not_ready_and_exits(project):
         port = int(re.search(r"127\.0\.0\.1:(\d+)", worker.wait_ready().log)[1])
         assert readiness(port) == 200
         (project.folder / "hang").touch()
-        os.kill(worker.executors[0], signal.SIGKILL)
+        for pid in (*worker.templates, worker.executors[0]):
+            os.kill(pid, signal.SIGKILL)
         until(lambda: readiness(port) == 503)
         (project.folder / "hang").rename(project.folder / "broken")
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import signal
 import sys
 import traceback
+from typing import TYPE_CHECKING
 
 from dibs.errors import DibsError
 from dibs.model.url import mask
@@ -26,6 +27,9 @@ from dibs.worker.executor.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.thread_pool import serve
 from dibs.worker.frames import StartFailed
 
+if TYPE_CHECKING:
+    from dibs.worker.executor.template import Template
+
 
 def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     """Import the app, report that to the supervisor, and run jobs until the supervisor sends `Stop`."""
@@ -38,27 +42,29 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     signal.signal(signal.SIGTERM, lambda number, frame: None)  # noqa: ARG005
     at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
     line = SupervisorLine(claim_socket(descriptor), permits)
-    executor = _load(line, is_template=is_template)
+    template = None
+    if is_template:
+        from dibs.worker.executor.template import Template  # noqa: PLC0415
+
+        template = Template(line)
+    executor = _load(line, template)
     if executor.needs_loop:
         from dibs.worker.executor.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
 
         serve_on_loop(executor)
     else:
         serve(executor)
+    if template is not None:
+        template.exit_executor()
 
 
-def _load(line: SupervisorLine, *, is_template: bool) -> Executor:
+def _load(line: SupervisorLine, template: Template | None) -> Executor:
     setup = line.set_up()
     try:
         if setup.logs_json:
             from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
 
             keep_lines_whole()  # before the app's log handlers take the streams
-        template = None
-        if is_template:
-            from dibs.worker.executor.template import Template  # noqa: PLC0415
-
-            template = Template(line)
         isolation = Isolation(setup.slots, line.warn)
         leftovers = Leftovers(line)
         app = import_app(setup, line)

@@ -6,13 +6,16 @@ A request is the new executor's socket and permits. The executor answers on that
 
 from __future__ import annotations
 
+import atexit
 import gc
+import io
 import os
 import select
 import signal
 import sys
 import threading
 from contextlib import suppress
+from typing import Any, NoReturn
 
 from dibs.system.forking import PID, connected_ports, fork_sibling, rename_process
 from dibs.system.signals import blocked
@@ -24,6 +27,7 @@ _CONNECTIONS = (
     "the import left connections open, which executors share with --preload; open them in on_start ports=%s"
 )
 _NOT_FORKED = "the template cannot fork error=%s"
+_BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
 
 
 class Template:
@@ -33,6 +37,8 @@ class Template:
         self._line = line
         self._executor_name = rename_process(_NAME)
         self._poll = vars(select)["poll"]
+        #: The buffered files that the import has left open.
+        self._files: list[Any] = []
 
     def serve(self) -> None:
         """Fork executors. This returns only in an executor, whose line is then its own."""
@@ -53,6 +59,13 @@ class Template:
         vars(select)["poll"] = patched
         self._line.set_up()
 
+    def exit_executor(self) -> NoReturn:
+        """Exit as Python does, but without unloading the modules, which would copy most of the shared pages."""
+        vars(threading)["_shutdown"]()  # joins the threads and stops their pools, as `multiprocessing` does
+        atexit._run_exitfuncs()  # noqa: SLF001
+        _flush(self._files + _find_files())
+        os._exit(0)
+
     def _prepare(self) -> None:
         """Close what executors must not share, and warn about the rest. `import_app` has closed the broker."""
         _close_django_connections()
@@ -63,13 +76,12 @@ class Template:
             self._line.warn(_CONNECTIONS, ",".join(map(str, ports)))
         if "asyncio" in sys.modules:
             import dibs.worker.executor.asyncio_pool  # noqa: F401, PLC0415  # pyright: ignore[reportUnusedImport]
+        self._files = _find_files()
         gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
 
     def _fork(self) -> bool:
         """Fork an executor, and return whether this is it."""
-        for stream in (sys.stdout, sys.stderr):
-            with suppress(Exception):  # the app's own object may raise anything
-                stream.flush()  # or each executor would print the rest again
+        _flush(self._files)  # or each executor would write the rest again
         handler = signal.getsignal(signal.SIGTERM)
         with blocked(signal.SIGTERM):  # a fork resets its handler, see `worker/main.py`
             try:
@@ -80,6 +92,18 @@ class Template:
             if is_executor and handler is not None:
                 signal.signal(signal.SIGTERM, handler)
         return is_executor
+
+
+def _find_files() -> list[Any]:
+    """Return the buffered files among the objects that are not frozen."""
+    # `isinstance` would evaluate lazy objects, such as Django's.
+    return [each for each in gc.get_objects() if issubclass(type(each), _BUFFERED)]
+
+
+def _flush(files: list[Any]) -> None:
+    for file in (sys.stdout, sys.stderr, *files):
+        with suppress(Exception):  # it is closed, or it is the app's own object, which may raise anything
+            file.flush()
 
 
 def _close_django_connections() -> None:
