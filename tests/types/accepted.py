@@ -19,6 +19,7 @@ from dibs import (
     FannedOut,
     Header,
     Job,
+    JobCall,
     JobInfo,
     Limit,
     Message,
@@ -105,6 +106,10 @@ def use_tenant(job: CurrentJob) -> Iterator[None]:
 
 @hooked.on_enqueue
 def add_tenant(headers: dict[str, object]) -> None: ...
+
+
+@hooked.on_enqueue
+def note_call(headers: dict[str, object], call: JobCall) -> None: ...
 
 
 @hooked.on_dead(queue="alerts")
