@@ -9,8 +9,8 @@ from typing import Any
 from dibs.client.placeholder import Placeholder, input_of
 from dibs.errors import BadOption
 from dibs.job import Job, Prepared
-from dibs.model import codec
-from dibs.model.flows import MOST_JOBS, Stencil, check_count
+from dibs.model import codec, flows
+from dibs.model.flows import Stencil, check_count
 
 #: The calls of `using(after=...)`, each with whether it must succeed.
 After = tuple[tuple[Prepared[Any], bool], ...]
@@ -62,7 +62,7 @@ def read_after(given: object) -> After:
         MessageTooLarge: there are too many.
     """
     is_many = isinstance(given, Iterable) and not isinstance(given, Placeholder | str)
-    items = list(islice(given, MOST_JOBS + 2)) if is_many and isinstance(given, Iterable) else [given]
+    items = list(islice(given, flows.MOST_JOBS + 2)) if is_many and isinstance(given, Iterable) else [given]
     check_count(len(items))
     return tuple(map(_read_one, items))
 
