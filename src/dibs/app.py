@@ -583,6 +583,7 @@ class Dibs:
         self,
         *,
         queues: Sequence[str] = (),
+        queue_order: Literal["turns", "strict"] = "turns",
         processes: int = 1,
         slots: int = 1,
         grace: float = 25.0,
@@ -600,6 +601,7 @@ class Dibs:
 
         Args:
             queues: consume only these; by default all queues of the app.
+            queue_order: "strict" takes a job of a queue only when the `queues` before it have none ready.
             processes: the number of executors.
             slots: how many jobs each executor runs at a time.
             grace: seconds that running jobs get when the block ends. Unfinished jobs are then requeued.
@@ -619,6 +621,10 @@ class Dibs:
 
         if log not in ("text", "json"):
             raise BadOption(f"log={log!r}: must be 'text' or 'json'.")
+        if queue_order not in ("turns", "strict"):
+            raise BadOption(f"queue_order={queue_order!r}: must be 'turns' or 'strict'.")
+        if queue_order == "strict" and not (queues and isinstance(queues, Sequence)):
+            raise BadOption("queue_order='strict' needs a list, the most urgent queue first: queues=['high', 'low'].")
         return EmbeddedWorker(
             self,
             self._origins,
@@ -628,6 +634,7 @@ class Dibs:
             app=import_path,
             hook_names=self._hooks.names_in_worker,
             queues=queues,
+            queue_order=queue_order,
             processes=processes,
             slots=slots,
             grace=grace,

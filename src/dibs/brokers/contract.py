@@ -225,7 +225,7 @@ class Broker(Protocol):
         """Start consuming from these queues. Missing queues are created.
 
         Args:
-            queues: the queues' names. Their order gives no precedence.
+            queues: the queues' names. Their order matters only after `Consumer.use_strict_order`.
             limit: the maximum number of deliveries that the consumer's owner will hold at a time (its slots).
         """
         ...
@@ -376,6 +376,13 @@ class Consumer(Protocol):
 
     def schedule(self, member: Member) -> Scheduler:
         """Take part in running the schedules. Close the result before this consumer."""
+        ...
+
+    def use_strict_order(self) -> None:
+        """Take a job of a queue only if no queue before it has one that could start.
+
+        A worker calls this before it receives, and only for `--queue-order strict`.
+        """
         ...
 
     def run_in_background(self) -> None:

@@ -17,9 +17,8 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Capabilities
 from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier
-from dibs.brokers.memory.session import MemorySession, MemoryWorkerSession
+from dibs.brokers.memory.session import MemoryConsumer, MemorySession
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -94,9 +93,9 @@ class MemoryEngine(Engine):
         """Raise `BadOption`: the caller has no connection to this database."""
         raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
-    def consume(self, queues: Sequence[str], *, prefix: str) -> SqlConsumer:
+    def consume(self, queues: Sequence[str], *, prefix: str) -> MemoryConsumer:
         """See `Engine.consume`."""
-        return SqlConsumer(MemoryWorkerSession(self.database, self.notifier, queues), queues, prefix=prefix)
+        return MemoryConsumer(self.database, self.notifier, queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:  # noqa: ARG002
         """See `Engine.watch`. Each app has its own database, so there is no prefix."""

@@ -17,6 +17,7 @@ from dibs.brokers.memory.database import Database
 from dibs.brokers.memory.notifier import MemoryNotifier, WorkerSignals
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.changes import Changes
+from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Session, WorkerSession
 from dibs.brokers.sql.job_table import JobTable, QueueHead
 from dibs.brokers.sql.transitions import transaction
@@ -42,6 +43,10 @@ class OrderedJobTable(SqliteJobTable):
     def __init__(self, queues: Sequence[str]) -> None:
         self._queues = json.dumps(list(queues)) if len(queues) > 1 else None
 
+    def offer_all(self) -> None:
+        """Let the consumer choose among the queues."""
+        self._queues = None
+
     def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
         """See `JobTable.peek`. A sandbox's clock can reach the times that mark a job as parked."""
         heads = super().peek(connection, queues_json)
@@ -57,6 +62,19 @@ class OrderedJobTable(SqliteJobTable):
         """See `JobTable.read_ready`."""
         is_next = self._queues is None or connection.execute(_NEXT_QUEUE, (self._queues,)).fetchone() == (queue,)
         return super().read_ready(connection, queue, limit) if is_next else []
+
+
+class MemoryConsumer(SqlConsumer):
+    """See `SqlConsumer`. Unless its order is strict, it takes the jobs of all its queues by priority and age."""
+
+    def __init__(self, database: Database, notifier: MemoryNotifier, queues: Sequence[str], *, prefix: str) -> None:
+        self._table = OrderedJobTable(queues)
+        super().__init__(MemoryWorkerSession(database, notifier, queues, self._table), queues, prefix=prefix)
+
+    def use_strict_order(self) -> None:
+        """See `Consumer.use_strict_order`."""
+        super().use_strict_order()
+        self._table.offer_all()
 
 
 class MemorySession(Session):

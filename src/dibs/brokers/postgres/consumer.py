@@ -58,6 +58,11 @@ class PostgresConsumer:
         """Whether `close` was called."""
         return self._mailbox.is_closing
 
+    def use_strict_order(self) -> None:
+        """See `Consumer.use_strict_order`."""
+        self._mailbox.is_strict = True
+        self._wait(self._mailbox.post())
+
     def run_in_background(self) -> None:
         """See `Consumer.run_in_background`."""
         self._mailbox.is_in_background = True

@@ -132,6 +132,8 @@ class ConsumerThread:
 
     def _turn(self) -> None:
         mailbox, polling = self._mailbox, self._polling
+        if mailbox.is_strict:
+            self._consumer.use_strict_order()
         if (limits := mailbox.limits) is not self._limits and limits is not None:
             self._consumer.declare_limits(limits)
             self._limits = limits

@@ -47,6 +47,7 @@ class Mailbox:
         self.status: WorkerInfo | None = None
         #: The owner waits for no answer, and its last `take` tells how many jobs it wants from now on.
         self.is_in_background = False
+        self.is_strict = False
         self.is_closing = False
         #: The owner has stopped waiting for the thread's end.
         self.is_abandoned = False

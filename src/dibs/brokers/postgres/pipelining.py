@@ -50,9 +50,9 @@ class PipeliningConsumer(SqlConsumer):
         self._promising += [queue for queue in queues if queue not in self._promising]
 
     def send_claims(self, limit: int) -> None:
-        """Queue claims of at most `limit` plain jobs, unless the gate must have its turn. Shares are equal."""
+        """Queue claims of at most `limit` plain jobs, unless a look must come first. Shares are equal."""
         self._sent = []
-        if self._claimer.queues or not self._promising:
+        if self._claimer.queues or self._is_strict or not self._promising:
             return
         queues, receipt = self._promising[:limit], self._new_receipt()
         share, rest = divmod(limit, len(queues))
@@ -89,7 +89,7 @@ class PipeliningConsumer(SqlConsumer):
         return ready, due
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:
-        if self._claimer.queues:
+        if self._claimer.queues or self._is_strict:
             return super()._take(ready, due, limit, is_reduced)
         got: list[Delivery] = []
         try:

@@ -55,6 +55,7 @@ class SqlConsumer:
         self._claimer = Claimer(self._connection, prefix, session.jobs)
         self._pruner = Pruner(session)
         self._claims = self._shares = 0
+        self._is_strict = False
         self._has_room = True
         #: Jobs may be ready without a wake-up, so the owner must receive again before it waits.
         self._is_unsure = False
@@ -76,6 +77,10 @@ class SqlConsumer:
         self._claims = earlier._claims
         self._claimer.ordered = earlier._claimer.ordered
         self._held = {receipt: earlier._held[receipt] for receipt in held}
+
+    def use_strict_order(self) -> None:
+        """See `Consumer.use_strict_order`."""
+        self._is_strict = True
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
@@ -224,8 +229,11 @@ class SqlConsumer:
             for queue in due:
                 changing.promote(queue, limit if is_reduced else max(limit, _PROMOTED_AT_ONCE))
             receipt = self._new_receipt()
-            plain = functools.partial(self._share, changing, ready, receipt) if ready else None
-            got = self._claimer.claim(changing, limit, receipt, plain)
+            if self._is_strict:
+                got = self._claimer.claim_in_order(changing, limit, receipt, self._queues, ready)
+            else:
+                plain = functools.partial(self._share, changing, ready, receipt) if ready else None
+                got = self._claimer.claim(changing, limit, receipt, plain)
         self._claimer.has_more |= is_reduced
         self._held |= {each.receipt: each for each in got}
         return got

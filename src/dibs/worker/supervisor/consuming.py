@@ -46,7 +46,10 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
     for name in sorted(undeclared):
         log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
     queues = chosen or tuple(names)
-    return broker, ready.gating.consume(broker, queues, limit=max(options.slots, MOST) * options.executors), queues
+    consumer = ready.gating.consume(broker, queues, limit=max(options.slots, MOST) * options.executors)
+    if options.queue_order == "strict" and len(queues) > 1:
+        consumer.use_strict_order()
+    return broker, consumer, queues
 
 
 def _find_stranded(ready: Ready, names: set[str]) -> set[str]:

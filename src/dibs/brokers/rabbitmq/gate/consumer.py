@@ -23,6 +23,7 @@ from dibs.brokers.rabbitmq.gate.reservation import Reservation
 from dibs.brokers.rabbitmq.queues.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.held import GatedReceipt, HeldMessage, Replacement
+from dibs.brokers.rabbitmq.queues.precedence import Precedence
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
@@ -91,6 +92,8 @@ class GatedConsumer(RabbitConsumer):
             plain = self._receiver.receive(limit)
             # The gate may have been found just now, and the line above has consumed the wake-up.
             return plain + self._join().take(limit - len(plain)) if self.uses_gate else plain
+        if (precedence := self._receiver.precedence) is not None:
+            return self._receive_in_order(precedence, limit)
         participant, mailbox, reservation, now = self._join(), self._mailbox, self._reservation, time.monotonic()
         has_plain = reservation.expects_plain(mailbox.overdue_count, now) or mailbox.has_arrivals
         is_contested = has_plain and participant.has_backlog
@@ -106,6 +109,28 @@ class GatedConsumer(RabbitConsumer):
         if self._is_reserving and (gated or plain):
             mailbox.wake()  # one of the backlogs may have ended
         return gated + plain
+
+    def _receive_in_order(self, precedence: Precedence, limit: int) -> list[Delivery]:
+        """Give the room to the kind of jobs that has the more urgent queue. Within a queue, the kinds share it."""
+        participant, queues = self._join(), self._receiver.queues
+        plain_rank, gated_rank = ranks = self._first_ranks(precedence)
+        precedence.last = gated_rank
+        participant.restrict(queues[: plain_rank + 1])
+        is_contested = plain_rank == gated_rank < len(queues)
+        share = self._reservation.gated_share(limit) if is_contested else limit if gated_rank < plain_rank else 0
+        plain = self._receiver.receive(limit - share)
+        gated = participant.take(limit - len(plain) if plain_rank == len(queues) else share)
+        self._reservation.count(len(gated), len(plain), is_contested=is_contested)
+        has_room = len(gated) + len(plain) < limit
+        self._is_reserving = has_room and gated_rank < len(queues)
+        if has_room and (gated or plain or ranks != self._first_ranks(precedence)):
+            self._mailbox.wake()  # `receive` has consumed the wake-up of that change
+        return gated + plain
+
+    def _first_ranks(self, precedence: Precedence) -> tuple[int, int]:
+        """Return the rank of the first queue that may have plain jobs, and the same for gated jobs."""
+        plain = min([precedence.first_unchecked(), *self._mailbox.arrived_ranks()])
+        return plain, self._join().first_rank(precedence.ranks)
 
     def close(self, timeout: Callable[[], float] | None = None) -> None:
         """Also leave the gate. See `Consumer.close`."""

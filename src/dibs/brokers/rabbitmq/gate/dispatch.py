@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dibs.brokers.lines import Ticket
+from dibs.brokers.lines import Ticket, queue_of
 from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.pace_book import PaceBook
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
@@ -41,7 +41,9 @@ class Dispatcher:
         queues = {queue for peer in workers for queue in peer.lanes}
         startable = {queue for queue in queues if self._waitlist.peek(queue, now) is not None}
         for peer in workers:
-            _hint(peer, has_more=not startable.isdisjoint(peer.lanes))
+            ready = map(queue_of, startable.intersection(peer.lanes)) if peer.report.offer.strict else ()
+            first = min(ready, key=peer.report.offer.queues.index, default="")
+            _hint(peer, has_more=not startable.isdisjoint(peer.lanes), first=first)
         if self._budget <= 0:
             return now
         return min((at for at in map(self._waitlist.next_time, queues) if at and at > now), default=None)
@@ -80,6 +82,7 @@ class Dispatcher:
         lanes = {peer: set(peer.lanes) for peer in workers}
         while self._budget > 0:
             workers = [peer for peer in workers if peer.room > 0]
+            lanes |= {peer: self._first_lanes(peer, now) for peer in workers if peer.report.offer.strict}
             queues = set[str]().union(*map(lanes.__getitem__, workers))
             if (ticket := self._waitlist.peek_any(queues, now)) is None:
                 return
@@ -95,6 +98,14 @@ class Dispatcher:
                 if job.keys.limit and (terms := self._waitlist.terms(job.keys)).rate:
                     self._paces.start(job.token, job.keys, terms, now)
             self._assign(peer, job, needs_keys=is_start)
+
+    def _first_lanes(self, peer: Peer, now: int) -> set[str]:
+        """Return the lanes of the first queue in a worker's strict order that has a job to start."""
+        for queue in peer.report.offer.strict:
+            lanes = {lane for lane in peer.lanes if queue_of(lane) == queue}
+            if self._waitlist.peek_any(lanes, now) is not None:
+                return lanes
+        return set()
 
     def _assign(self, peer: Peer, job: GatedJob, *, needs_keys: bool) -> None:
         keys, message = None, self._backlog.load(job)
@@ -120,6 +131,6 @@ def _in_use(keys: Keys) -> Keys:
     )
 
 
-def _hint(peer: Peer, *, has_more: bool) -> None:
-    peer.needs_order |= peer.has_more != has_more
-    peer.has_more = has_more
+def _hint(peer: Peer, *, has_more: bool, first: str = "") -> None:
+    peer.needs_order |= peer.has_more != has_more or peer.first != first
+    peer.has_more, peer.first = has_more, first

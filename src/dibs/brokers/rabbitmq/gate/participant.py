@@ -53,6 +53,10 @@ class Participant:
         self._room = self._reported_room = 0
         self._declared = Offer()
         self._has_more_until = time.monotonic() + TICK  # gated jobs have the first turn
+        #: See `Order.first` and `Offer.strict`, and the latter in the last report.
+        self._first = ""
+        self._strict: tuple[str, ...] = ()
+        self._reported_strict: tuple[str, ...] = ()
         self._receipts: dict[str, GatedReceipt] = {}
         #: The outcomes that wait for `Order.over`, by token. Otherwise a call made after `result()` could be skipped.
         self._withheld: dict[str, asyncio.TimerHandle] = {}
@@ -85,6 +89,21 @@ class Participant:
         """Whether a gated job could start if the worker had room."""
         return bool(self._arrived) or time.monotonic() < self._has_more_until
 
+    def first_rank(self, ranks: Mapping[str, int]) -> int:
+        """Return the rank of the first queue in which a gated job could start, or the number of queues."""
+        with self._lock:
+            found = [ranks.get(delivery.message.queue, 0) for _, delivery in self._arrived]
+            if time.monotonic() < self._has_more_until:
+                found.append(ranks.get(self._first, 0))
+        return min(found, default=len(ranks))
+
+    def restrict(self, queues: tuple[str, ...]) -> None:
+        """Ask only for jobs of these queues, in this order."""
+        self._strict = queues
+        if queues != self._reported_strict and self.has_backlog:
+            self._reported_strict = queues
+            self.link.post(self.reporter.report_soon)
+
     def take(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, and offer the remaining room to the owner."""
         with self._lock:
@@ -116,8 +135,8 @@ class Participant:
         """See `Recipient.offer`."""
         queues = [queue for queue in self._queues if queue not in self._context.control.paused]
         with self._lock:
-            self._reported_room = self._room
-            return replace(self._declared, queues=queues, room=self._room, flows=True)
+            self._reported_room, self._reported_strict = self._room, self._strict
+            return replace(self._declared, queues=queues, room=self._room, flows=True, strict=self._reported_strict)
 
     def on_connection(self, *, is_open: bool) -> None:
         """See `Recipient.on_connection`."""
@@ -131,10 +150,11 @@ class Participant:
 
     def on_order(self, order: Order, jobs: Sequence[Assignment]) -> None:
         """See `Recipient.on_order`."""
-        now, had_backlog = time.monotonic(), self.has_backlog
+        now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
         self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
         with self._lock:
             if order.has_more is not None:
+                self._first = order.first
                 self._has_more_until = now + _HINT_LIFETIME if order.has_more or len(jobs) > self._room else 0.0
             for job in jobs:
                 if self._room > 0 and job.message.queue not in self._context.control.paused:
@@ -142,7 +162,7 @@ class Participant:
                     self._arrived.append((now, self._to_delivery(job)))
                 else:
                     self._worker_state.decline(job.token)
-            if jobs or had_backlog != self.has_backlog:
+            if jobs or had_backlog != self.has_backlog or first != self._first:
                 self._mailbox.wake()
             if jobs:  # before the worker can take them: a job that kills it at once must be counted
                 self.reporter.report_now()

@@ -58,6 +58,8 @@ class Offer(_Fields, frozen=True):
     flows: bool = False
     #: The limits that have more than their number in `limits`.
     terms: dict[str, Terms] = {}
+    #: In a strict order, the queues from which it takes jobs now, the most urgent first.
+    strict: tuple[str, ...] = ()
 
 
 class KeyPause(NamedTuple):
@@ -136,6 +138,8 @@ class Order(_Fields, frozen=True, tag="order"):
     regained: list[str] = []
     #: The tokens whose `Hold.is_over` the owner has read.
     over: list[str] = []
+    #: For a worker with a strict order, the most urgent queue among those that `has_more` means.
+    first: str = ""
 
 
 class Question(_Fields, frozen=True, tag="question"):

@@ -34,6 +34,8 @@ class Peer:
         self.is_gone = False
         #: The last value of `Order.has_more`.
         self.has_more: bool | None = None
+        #: The last value of `Order.first`.
+        self.first = ""
         # The content of its next order.
         self.needs_order = True
         self.assigned: list[Assignment] = []
@@ -142,7 +144,7 @@ class WorkerRegistry:
         for peer in self.peers.values():
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
                 regained = [token for token in peer.report.lost if self.holders.get(token) == [peer]]
-                order = Order(number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over)
+                order = Order(number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over, peer.first)
                 orders.append((peer, order))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []
         self._count += 1

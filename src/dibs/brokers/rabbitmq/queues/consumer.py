@@ -70,6 +70,10 @@ class RabbitConsumer:
                 f"{receiver.link.location} did not answer within {handover_timeout:g} s."
             )
 
+    def use_strict_order(self) -> None:
+        """See `Consumer.use_strict_order`."""
+        self._receiver.use_strict_order()
+
     def run_in_background(self) -> None:
         """Do nothing: no call waits for the server."""
 

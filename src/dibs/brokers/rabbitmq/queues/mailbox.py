@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.queues.held import HeldMessage
@@ -37,6 +37,8 @@ class Mailbox:
         self._error: DibsError | None = None
         #: How often `check_overdue` found overdue deliveries.
         self.overdue_count = 0
+        #: In a strict order, each queue's rank. `take` prefers the lowest.
+        self.ranks: Mapping[str, int] = {}
 
     def put(self, deliveries: Iterable[Delivery]) -> None:
         """Add deliveries and wake the worker."""
@@ -53,7 +55,11 @@ class Mailbox:
                 self._waker.clear()
             if self._error is not None:
                 raise self._error
+            if self.ranks:
+                self._arrived = deque(sorted(self._arrived, key=lambda each: self.ranks[each[1].message.queue]))
             deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
+            if self.ranks:  # `check_overdue` needs the oldest first
+                self._arrived = deque(sorted(self._arrived, key=lambda each: each[0]))
             self._taken.update((delivery.receipt, delivery) for delivery in deliveries)
             self._cancelled |= self._find_cancelled(deliveries)
             self._room = limit - len(deliveries)
@@ -63,6 +69,11 @@ class Mailbox:
     def has_arrivals(self) -> bool:
         """Whether `take` would return a delivery."""
         return bool(self._arrived)
+
+    def arrived_ranks(self) -> list[int]:
+        """Return the rank of each delivery that the worker has not taken."""
+        with self._lock:
+            return [self.ranks[delivery.message.queue] for _, delivery in self._arrived]
 
     def adopt(self, deliveries: Sequence[Delivery]) -> None:
         """Track deliveries that the worker has taken from the gate."""

@@ -29,6 +29,7 @@ from dibs.brokers.rabbitmq.queues.early import EarlyArrivals
 from dibs.brokers.rabbitmq.queues.fairness import PICKUP_TIMEOUT, RoundRobin
 from dibs.brokers.rabbitmq.queues.held import ChannelSession, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.mailbox import Mailbox
+from dibs.brokers.rabbitmq.queues.precedence import Precedence
 from dibs.brokers.rabbitmq.queues.producer import Producer
 from dibs.brokers.rabbitmq.queues.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.requeues import add_earlier
@@ -78,6 +79,8 @@ class Receiver:
         self._turns = RoundRobin(
             lambda: self.mailbox.unfilled_room(self.limit), lambda subscription: subscription.widen(self.capacity)
         )
+        #: Replaces the turns and the standing prefetch in a strict order.
+        self.precedence: Precedence | None = None
         self.trials = asyncio.Semaphore(_TRIALS)
         self.most_consumers = MOST_CONSUMERS
         self._extra_connections: list[asyncio.Task[None]] = []
@@ -107,6 +110,12 @@ class Receiver:
                 return False
             place = self.control.place
         return True
+
+    def use_strict_order(self) -> None:
+        """See `Consumer.use_strict_order`."""
+        subscriptions, mailbox = list(self._subscriptions.values()), self.mailbox
+        self.precedence = Precedence(subscriptions, mailbox, lambda: mailbox.unfilled_room(self.limit))
+        mailbox.ranks = self.precedence.ranks
 
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, and subscribe for more if the worker has room left."""
@@ -157,6 +166,9 @@ class Receiver:
 
     def want(self, room: int) -> None:
         """Raise the prefetch so that the worker's free room can be filled."""
+        if self.precedence is not None:
+            self.precedence.wake()
+            return
         # A finished job frees its prefetch slot soon. A job that must be republished can keep it through an alarm.
         held = sum(
             hold.generation == subscription.generation and (hold.replacement is not None or not hold.is_over)
@@ -169,8 +181,9 @@ class Receiver:
 
     def on_filled(self) -> None:
         """Note that deliveries filled all the worker's room at once. While that goes on, `want` is never called."""
-        self._widen(1)
-        self._turns.overtake()
+        if self.precedence is None:
+            self._widen(1)
+            self._turns.overtake()
 
     async def stop(self, _: Connection) -> None:
         """Cancel the subscriptions and start requeueing the unsettled deliveries."""
@@ -221,6 +234,8 @@ class Receiver:
 
     def on_arrivals(self, subscription: Subscription, session: ChannelSession, batch: Sequence[RawDelivery]) -> None:
         """Pass a batch of deliveries to the worker, and wake it once."""
+        if self.precedence is not None:
+            self.precedence.on_arrival(subscription)
         arrived: list[Delivery] = []
         for queue, generation, tag, is_redelivered, properties, body in batch:
             received = wire.decode(properties, body, queue, redelivered=is_redelivered)
@@ -316,7 +331,8 @@ class Receiver:
             if subscription.session is not None and subscription.session.open
         ]
         for subscription in dict.fromkeys(unserved + served):
-            self._turns.add(subscription)
+            if self.precedence is None:
+                self._turns.add(subscription)
             subscription.unsubscribe()
             subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
 
@@ -345,5 +361,7 @@ class Receiver:
             if subscription.is_paused:
                 subscription.unsubscribe()
                 subscription.after_cancel(functools.partial(self._requeue_surplus, subscription))
-            else:
+            elif self.precedence is None:
                 subscription.widen(max(1, self.capacity))
+            else:
+                self.mailbox.wake()

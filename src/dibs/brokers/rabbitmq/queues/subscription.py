@@ -109,6 +109,16 @@ class Subscription:
         self.close()
         self._task = asyncio.get_running_loop().create_task(self._run(connection))
 
+    @property
+    def is_available(self) -> bool:
+        """Whether the queue has a channel and is not paused."""
+        return self.session is not None and not self.is_paused
+
+    @property
+    def is_subscribed(self) -> bool:
+        """Whether it has consumers, or is about to."""
+        return self._wanted > 0
+
     def widen(self, prefetch: int) -> None:
         """Raise the total prefetch to at least this number."""
         if prefetch > self._wanted and not self.is_paused:
@@ -117,7 +127,7 @@ class Subscription:
 
     async def fetch(self, count: int, timeout: float) -> bool:
         """Subscribe for `count` messages, and tell whether the queue had that many. Waits `timeout` s at most."""
-        if self.session is None or self.is_paused:
+        if not self.is_available:
             return False
         before, self._flushed = self._received, asyncio.Event()
         self.widen(count)

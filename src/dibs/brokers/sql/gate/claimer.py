@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -31,6 +33,10 @@ class Claimer:
         self._jobs = jobs
         self._prefix = prefix
         self._turns = Turns()
+        #: In a strict order, plain and parked jobs take turns within each queue.
+        self._turns_in = defaultdict[str, Turns](Turns)
+        #: The last claim stopped before it had seen all jobs that could start.
+        self._is_cut = False
         self._header_warnings = HeaderWarnings()
         #: The queues with parked jobs, if a write transaction is worthwhile.
         self.queues: list[str] = []
@@ -94,9 +100,35 @@ class Claimer:
         self._jobs.gate.make_durable(self._connection)  # last, because a plain claim asks for the opposite
         return got
 
+    def claim_in_order(
+        self, changing: Transaction, limit: int, receipt: int, queues: Iterable[str], ready: Container[str]
+    ) -> list[Delivery]:
+        """Take at most `limit` jobs, each from the first queue that has one. The queues `ready` have plain jobs."""
+        got: list[Delivery] = []
+        gated, avoided, busy = self.queues, self._busy, set[str]()
+        for queue in queues:
+            if queue not in gated and queue not in ready:
+                continue
+            self.queues = [queue] if queue in gated else []
+            self._turns, self._busy, self._is_cut = self._turns_in[queue], avoided, False
+            plain = partial(changing.claim, queue, receipt) if queue in ready else None
+            got += (taken := self.claim(changing, limit - len(got), receipt, plain))
+            if self.queues:
+                busy |= self._busy
+            if len(got) == limit:
+                break
+            if self._is_cut or (self.queues and taken):  # the keys have changed since the look
+                self.has_more = True
+                break
+        self.queues, self._busy = gated, busy
+        if gated:
+            self._jobs.gate.make_durable(self._connection)
+        return got
+
     def _without_strays(self, changing: Transaction, taken: list[Delivery]) -> list[Delivery]:
         plain = changing.park_strays(taken)
-        self.has_more |= len(plain) < len(taken)
+        if len(plain) < len(taken):
+            self.has_more = self._is_cut = True
         return plain
 
     def _claim_parked(self, changing: Transaction, limit: int, receipt: int) -> list[Delivery]:
@@ -128,6 +160,7 @@ class Claimer:
         missed = {key for job in choice.jobs if job.seq not in held for key in job.capacities}.union(choice.busy)
         self._busy = self._busy | missed if missed else set()
         self.has_more |= choice.is_cut or choice.has_timers or bool(missed)
+        self._is_cut |= choice.is_cut
         self._is_flowing = len(got) == limit
         declared = choice.numbers.declared
         return [each if _is_declared(each, declared) else _mark(each, declared) for each in got]
