@@ -245,12 +245,14 @@ class Dibs:
         return register
 
     def queue(self, name: str, *, type: QueueType | None = None) -> None:  # noqa: A002
-        """Declare a queue that no task or consumer names, or set a queue's type.
+        """Declare a queue that no task or consumer names, or a family of queues, or set a queue's type.
 
         Args:
-            name: at most 180 bytes, without `*` and `#`.
+            name: at most 180 bytes, without `*` and `#`. A prefix with a final `*`, as in "export-*", declares a
+                family: jobs may go to any queue that begins with the prefix. A worker consumes such a member only
+                if `-q` names it.
             type: the type of a new queue on RabbitMQ. "quorum" is replicated, and is the default for a task's
-                queue. "classic" is durable without other arguments, and is the default for other queues.
+                queue and a family. "classic" is durable without other arguments, and is the default for other queues.
                 "plain-quorum" is a quorum queue as the RabbitMQ tutorials declare it; the server's delivery limit
                 (20 on RabbitMQ 4) applies to it. Other brokers ignore the type.
 
@@ -540,7 +542,7 @@ class Dibs:
         return self._queues.names
 
     def declared(self) -> list[Queue]:
-        """Return every queue that this app names, with its type."""
+        """Return every queue and every family of queues that this app names, with its type."""
         return self._queues.all()
 
     def get_task(self, name: str) -> AnyTask:
@@ -575,9 +577,14 @@ class Dibs:
         """
         from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
 
-        if not self.queue_names:
-            return []
-        return drain(self.broker, sorted(self.queue_names), self._runner(), self._hooks, self._gating)
+        outcomes: list[Outcome] = []
+        drained = frozenset[str]()
+        while self.declared() and not (queues := self._queues.in_use(self.broker)) <= drained:
+            outcomes += drain(self.broker, sorted(queues), self._runner(), self._hooks, self._gating)
+            if not self._queues.families:  # otherwise a job may have used a new member
+                break
+            drained = queues
+        return outcomes
 
     def worker(
         self,

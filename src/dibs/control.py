@@ -7,12 +7,12 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Literal, ParamSpec, Protocol, TypeVar, Unpack
 
-from dibs.brokers.contract import Broker, QueueInfo, known_queues
+from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
 from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.names import check_queue_name
+from dibs.model.names import check_queue_name, is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
@@ -26,8 +26,7 @@ class _App(Protocol):
 
     @property
     def broker(self) -> Broker: ...
-    @property
-    def queue_names(self) -> frozenset[str]: ...
+    def declared(self) -> list[Queue]: ...
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
@@ -46,14 +45,14 @@ class Control:
 
         Args:
             names: more queues to look for. RabbitMQ cannot list queues, so dibs counts those of the app and of the
-                workers. If the app has none, dibs takes the names from the ledger.
+                workers. The ledger supplies the members of families, and all names if the app has none.
             workers: the result of `workers()`, if you have it. This saves asking the workers again.
         """
         from dibs.client.status import RollCall, gather_status  # noqa: PLC0415 -- keeps `import dibs` light
 
         if self._is_empty():
             return []
-        wanted = self._app.queue_names.union(check_text("queue", name) for name in names)
+        wanted = {queue.name for queue in self._app.declared()}.union(check_text("queue", name) for name in names)
         roll_call = None if workers is None else RollCall(workers=list(workers))
         return gather_status(self._app.broker, wanted, roll_call=roll_call).queues
 
@@ -182,7 +181,8 @@ class Control:
             return [call(queue)]
         broker = self._app.broker
         results = []
-        for info in broker.queues(self._app.queue_names | known_queues(broker, ())):
+        named = {queue.name for queue in self._app.declared() if not is_family(queue.name)}
+        for info in broker.queues(named | known_queues(broker, ())):
             with suppress(UnknownQueue):  # deleted just now, or another program's queue without dead letters
                 results.append(call(info.name))
         return results

@@ -284,7 +284,9 @@ def test_queues_are_made_as_their_use_asks(app: Dibs) -> None:
 def test_a_queue_of_an_unknown_type_or_name_is_refused(app: Dibs) -> None:
     with pytest.raises(BadOption, match="'stream'"):
         app.queue("q", type="stream")  # type: ignore[arg-type]  # what the test is about
-    for register in (app.queue, app.consumer, lambda name: app.task(queue=name)):
+    with pytest.raises(BadName):
+        app.queue("a*b")
+    for register in (app.consumer, lambda name: app.task(queue=name)):
         with pytest.raises(BadName):
             register("a*")
     assert not app.queue_names

@@ -32,6 +32,7 @@ from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import Declared
 from dibs.model.message import Delivery, Message
+from dibs.model.names import family_of, is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter, Outcome
 
@@ -176,12 +177,17 @@ class DrainCheck:
 
 
 def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:
-    """Return `names`. If it is empty and the broker cannot list its queues, return the queues in its ledger."""
-    known = frozenset(names)
-    if known or broker.capabilities.lists_queues:
+    """Return `names`. For a broker that cannot list its queues, its ledger adds each family's members.
+
+    Families themselves are left out. Without any name, the ledger adds all its queues.
+    """
+    given = frozenset(names)
+    families = frozenset(filter(is_family, given))
+    known = given - families
+    if (known and not families) or broker.capabilities.lists_queues:
         return known
     try:
-        return broker.ledger.queues()
+        return known.union(queue for queue in broker.ledger.queues() if not given or family_of(queue, families))
     except LedgerUnavailable:
         return known
 
@@ -200,7 +206,10 @@ class Broker(Protocol):
         ...
 
     def declare(self, queues: Sequence[Queue]) -> None:
-        """Create the missing queues. An existing queue is used unchanged."""
+        """Create the missing queues. An existing queue is used unchanged.
+
+        A family, such as `export-*`, creates nothing. Its settings apply to the members that are created later.
+        """
         ...
 
     def send(self, messages: Sequence[Message]) -> Merged:

@@ -133,7 +133,7 @@ def require_queues(app: Dibs, names: Collection[str] = ()) -> None:
     Raises:
         UsageError: none is named, by the app neither, and the broker can't list them.
     """
-    if not names and not app.queue_names and not app.broker.capabilities.lists_queues:
+    if not names and not app.declared() and not app.broker.capabilities.lists_queues:
         raise UsageError(
             f"{app.broker.location} can't list its queues. Name a queue, or the app (--app or DIBS_APP)."
         )
@@ -150,9 +150,9 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     from dibs.errors import LedgerUnavailable  # noqa: PLC0415
 
     found = app.queue_names.union(names)
-    if not found:
+    if (families := app._queues.families) or not found:  # noqa: SLF001 -- not part of the public interface
         with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
-            found = known_queues(app.broker, found)
+            found = known_queues(app.broker, found | families)
     require_queues(app, found)
     return found
 

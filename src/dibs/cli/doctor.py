@@ -177,7 +177,7 @@ def _examine(options: argparse.Namespace) -> DoctorSnapshot:
         handover_timeout=_TIMEOUT,
         may_declare=False,
         may_create=False,
-        own_queues=app.queue_names.union(options.names) if options.app else None,
+        own_queues={queue.name for queue in app.declared()}.union(options.names) if options.app else None,
     )
     try:
         with suppress(BrokerError):  # the examination reports it

@@ -155,7 +155,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
     app = load_app(options.app) if options.app else None
     namespace = app.namespace if app is not None else ""
-    own_queues = app.queue_names if app is not None else None
+    own_queues = [queue.name for queue in app.declared()] if app is not None else None
     with ExitStack() as stack:
         origin, target = (
             stack.enter_context(
@@ -180,6 +180,7 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
     Raises:
         UsageError: none is named, and the source can't list them.
     """
+    from dibs.brokers.contract import known_queues  # noqa: PLC0415
     from dibs.errors import UsageError  # noqa: PLC0415
 
     if options.queues:
@@ -187,7 +188,8 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
         return list(dict.fromkeys(options.queues))
     if origin.capabilities.lists_queues:
         return ()
-    found = [info.name for info in origin.queues(known) if info.name in known]
+    names = known_queues(origin, known) if known else frozenset[str]()
+    found = [info.name for info in origin.queues(names) if info.name in names]
     if not found:
         raise UsageError(
             f"{origin.location} can't list its queues. Name them with -q, or their app with --app or DIBS_APP."

@@ -1,4 +1,4 @@
-"""The queues that an app names, and their types."""
+"""The queues that an app names, its families of queues, and their types."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ from typing import Literal
 from dibs.brokers.contract import Broker, Queue
 from dibs.errors import BadOption, UnknownQueue
 from dibs.model.message import Message
-from dibs.model.names import check_queue_name
+from dibs.model.names import check_family, check_queue_name, family_of, is_family
 
 QueueType = Literal["quorum", "plain-quorum", "classic"]
 
 
 class Queues:
-    """The queues of tasks, consumers and `app.queue`. For the type, `app.queue` wins, then a consumer."""
+    """The queues of tasks, consumers and `app.queue`. For the type: `app.queue`, a consumer, then a family."""
 
     def __init__(self) -> None:
         self._names: set[str] = set()
+        #: Replaced and never changed, so that other threads can read it.
+        self.families: frozenset[str] = frozenset()
         self._of_tasks: dict[str, QueueType] = {}
         self._of_consumers: dict[str, QueueType] = {}
         self._chosen: dict[str, QueueType] = {}
@@ -27,6 +29,16 @@ class Queues:
     def names(self) -> frozenset[str]:
         """The names of all queues."""
         return frozenset(self._names)
+
+    def accepts(self, name: str) -> bool:
+        """Tell whether the app names this queue, or has a family for it."""
+        return name in self._names or family_of(name, self.families) is not None
+
+    def in_use(self, broker: Broker) -> frozenset[str]:
+        """Return the names of all queues, and of the members of families that the broker knows."""
+        if not self.families:
+            return self.names
+        return self.names.union(filter(self.accepts, (info.name for info in broker.queues())))
 
     def add_tasks(self, name: str) -> None:
         """Add a task's queue, which is a quorum queue by default."""
@@ -39,25 +51,33 @@ class Queues:
         self._add(name)
 
     def choose(self, name: str, type: QueueType | None) -> None:  # noqa: A002 -- the word of the API
-        """Add a queue with the type that the user chose, if any. An invalid value raises a `UsageError`."""
+        """Add a queue or a family with the chosen type, if any. An invalid value raises a `UsageError`."""
         if type not in ("quorum", "plain-quorum", "classic", None):
             raise BadOption(f"Queue type {type!r}: must be 'quorum', 'plain-quorum' or 'classic'.")
+        if isinstance(name, str) and is_family(name):
+            self._chosen[check_family(name)] = type or self._chosen.get(name, "quorum")
+            self.families |= {name}
+            self._undeclared.add(name)
+            return
         check_queue_name(name)
         if type is not None:
             self._chosen[name] = type
         self._add(name)
 
     def all(self) -> list[Queue]:
-        """Return all queues with their types."""
+        """Return all queues and families with their types."""
         types: dict[str, QueueType] = dict.fromkeys(self._names, "classic")
-        types |= self._of_tasks | self._of_consumers | self._chosen
+        members: dict[str, QueueType] = {
+            name: self._chosen[family] for name in types if (family := family_of(name, self.families))
+        }
+        types |= self._of_tasks | members | self._of_consumers | self._chosen
         return [Queue(name=name, type=kind) for name, kind in types.items()]
 
     def check(self, messages: Sequence[Message]) -> None:
         """Raise `UnknownQueue` if a message is for a queue that the app does not name."""
         for message in messages:
-            if message.queue not in self._names:
-                known = ", ".join(sorted(self._names)) or "none"
+            if message.queue not in self._names and not self.accepts(message.queue):
+                known = ", ".join(sorted(self._names | self.families)) or "none"
                 raise UnknownQueue(
                     f"Queue {message.queue!r} is not declared in this app (its queues: {known}). "
                     f"Declare it with app.queue({message.queue!r})."
@@ -76,7 +96,7 @@ class Queues:
 
     def forget(self) -> None:
         """Mark all queues as undeclared, for a new broker."""
-        self._undeclared = set(self._names)
+        self._undeclared = self._names | self.families
 
     def _add(self, name: str) -> None:
         self._names.add(name)

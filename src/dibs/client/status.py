@@ -11,7 +11,7 @@ from typing import Protocol
 
 import msgspec
 
-from dibs.brokers.contract import Broker, QueueInfo, attended, known_queues
+from dibs.brokers.contract import Broker, Queue, QueueInfo, attended, known_queues
 from dibs.client.connection import LazyBroker
 from dibs.errors import BrokerBusy, LedgerUnavailable
 from dibs.ledger import slots
@@ -24,8 +24,7 @@ class _App(Protocol):
 
     @property
     def broker(self) -> Broker: ...
-    @property
-    def queue_names(self) -> frozenset[str]: ...
+    def declared(self) -> list[Queue]: ...
 
 
 class RollCall(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,7 +72,7 @@ def gather_app_status(
     """Call `gather_status` for an app's queues and these. A default file that does not exist yet counts as empty."""
     if app._connection.is_default_missing():  # noqa: SLF001 -- not part of the public interface
         return StatusSnapshot(at=now_ms(), location=app.broker.location, queues=[])
-    return gather_status(app.broker, app.queue_names.union(names), read_ledger=read_ledger)
+    return gather_status(app.broker, {queue.name for queue in app.declared()}.union(names), read_ledger=read_ledger)
 
 
 def gather_status(
@@ -92,7 +91,7 @@ def gather_status(
         roll_call: the result of `call_roll`, if the caller has it. The workers are then not asked again.
         read_ledger: the caller's own queries, which are skipped without a ledger. They may take minutes, so they run
             before the queues are counted. A `LedgerUnavailable` from them becomes `no_ledger`.
-        discovers_queues: also look for the workers' queues, and for those in the ledger if `names` is empty.
+        discovers_queues: also look for the workers' queues, and in the ledger as `known_queues` does.
     """
     if roll_call is None:
         roll_call = call_roll(broker)

@@ -285,5 +285,6 @@ class DataSource:
 
     def _read_queue_names(self) -> None:
         """Catch up with the ledger if the names of the queues must come from it."""
-        if not (self._app.queue_names or self.broker.capabilities.lists_queues):
+        needs_ledger = self._app._queues.families or not self._app.queue_names  # noqa: SLF001
+        if needs_ledger and not self.broker.capabilities.lists_queues:
             self._catch_up()

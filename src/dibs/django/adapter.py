@@ -30,6 +30,7 @@ from dibs.django.discovery import import_by_name
 from dibs.django.options import options_of
 from dibs.django.results import BadReturnValue, new_result, read_result, task_error, update
 from dibs.django.runs import CURRENT_RUN, IMPORT_NOTE, TaskRun, is_reported
+from dibs.model.names import family_of
 
 #: The options for which dibs must know the function's parameters.
 _NEED_SIGNATURE = {"tags", "unique", "limit", "fair"}
@@ -86,7 +87,8 @@ class TasksApp(DjangoApp):
         buried = (self.config.arguments.get("defaults", {}) | options).get("bury_on", ())
         options["bury_on"] = (BadReturnValue, *(buried if isinstance(buried, tuple) else [buried]))
         queues = self.config.queues
-        queue = task.queue_name if not queues or task.queue_name in queues else main_queue(queues)
+        is_allowed = not queues or task.queue_name in queues or family_of(task.queue_name, queues)
+        queue = task.queue_name if is_allowed else main_queue(queues)
         priority = dibs_priority(task.priority)
         added = self.task(function, name=task.module_path, queue=queue, priority=priority, **options)
         added.signature.shown = plain_signature(task)

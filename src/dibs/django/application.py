@@ -84,7 +84,7 @@ class DjangoApp(Dibs):
 
     def add_queues(self, names: Iterable[str]) -> None:
         """Declare queues for tasks, unless the project has declared them."""
-        for name in set(names) - self.queue_names:
+        for name in set(names) - self.queue_names - self._queues.families:
             self.queue(name, type="quorum")
 
     def find(self, name: str) -> AnyTask | None:

@@ -23,6 +23,7 @@ from dibs.django.checks import check_backend
 from dibs.django.registry import app_for
 from dibs.django.results import Result, new_result, read_result, update
 from dibs.django.runs import CURRENT_RUN
+from dibs.model.names import family_of
 from dibs.text.commands import shell
 
 log = logging.getLogger("dibs.producer")
@@ -30,6 +31,13 @@ log = logging.getLogger("dibs.producer")
 _LONGEST_DELAY = dt.timedelta(days=400)
 #: Seconds to wait for the record of a job that another process has just enqueued on RabbitMQ.
 _LEDGER_LAG = 1.0
+
+
+class _Queues(set[str]):
+    """The names in `QUEUES`. Django's check of a task's queue also finds the members of a family in it."""
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(name) or (isinstance(name, str) and family_of(name, self) is not None)
 
 
 class DibsBackend(BaseTaskBackend):
@@ -43,6 +51,7 @@ class DibsBackend(BaseTaskBackend):
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         self._app = cast("TasksApp", app_for(alias))
         super().__init__(alias, {**params, "QUEUES": self._app.config.queues})
+        self.queues = _Queues(self._app.config.queues)
 
     def validate_task(self, task: Task) -> None:
         """Raise `InvalidTask` if Django or dibs cannot run the task. Otherwise make it known to the worker."""
@@ -55,7 +64,7 @@ class DibsBackend(BaseTaskBackend):
             raise InvalidTask("run_after must be less than 400 days from now.")
         try:
             adapted = self._app.adapt(task)
-            if not self.queues:
+            if not self.queues or family_of(task.queue_name, self.queues):
                 adapted.using(queue=task.queue_name)
         except UsageError as error:
             raise InvalidTask(str(error)) from None
@@ -84,7 +93,7 @@ class DibsBackend(BaseTaskBackend):
         self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any], delay: dt.timedelta | None
     ) -> Prepared[Any]:
         adapted = self._app.adapt(task)
-        if not self.queues and task.queue_name not in self._app.queue_names:
+        if not self.queues and not self._app._queues.accepts(task.queue_name):  # noqa: SLF001
             self._app.add_queues([task.queue_name])
             worker = shell("dibs", "worker", f"--backend={self.alias}", f"--queue={task.queue_name}")
             log.warning("no task declares this queue; add it to QUEUES, or run: python manage.py %s", worker)

@@ -18,6 +18,7 @@ from django.utils.module_loading import import_string
 from dibs import BadOption, Dibs, TaskOptions, UsageError
 from dibs.brokers.url import relative_to
 from dibs.django.databases import url_of
+from dibs.model.names import is_family
 
 #: False before Django 6.
 HAS_TASKS = find_spec("django.tasks") is not None
@@ -126,7 +127,9 @@ def _shared_url(alias: str) -> str:
 
 def main_queue(queues: frozenset[str]) -> str:
     """Return the queue for the tasks that name none."""
-    return "default" if "default" in queues else min(queues, default="default")
+    return (
+        "default" if "default" in queues else min((name for name in queues if not is_family(name)), default="default")
+    )
 
 
 def entries() -> dict[str, Mapping[str, Any]]:

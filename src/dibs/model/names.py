@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from dibs.errors import BadName
 from dibs.text.notices import warn
 
@@ -16,6 +18,8 @@ TASK_NAME_BYTES = 200
 ID_BYTES = 200
 #: The dead letters of queue `mail` are in `mail.dead`, so this suffix is reserved.
 DEAD_SUFFIX = ".dead"
+#: About the most queues whose existence a producer remembers. A family can have any number of members.
+REMEMBERED_QUEUES = 4096
 
 
 def check_queue_name(name: str) -> str:
@@ -36,6 +40,28 @@ def check_queue_name(name: str) -> str:
             f"'{DEAD_SUFFIX}' belong to dibs. Choose another name."
         )
     return name
+
+
+def is_family(name: str) -> bool:
+    """Tell whether a declared name, such as `export-*`, stands for all queues that begin with its prefix."""
+    return name.endswith("*")
+
+
+def check_family(name: str) -> str:
+    """Return the name of a family, or raise `BadName` if it is malformed or cannot have a member."""
+    if name == "*" or "*" in name[:-1]:
+        raise BadName(f"Queue family {name!r}: wildcards are limited to one '*' after a prefix, as in 'export-*'.")
+    try:
+        check_queue_name(name[:-1] + "1")
+    except BadName as error:
+        raise BadName(f"Queue family {name[:40]!r} cannot have members. {error}") from None
+    return name
+
+
+def family_of(queue: str, declared: Iterable[str]) -> str | None:
+    """Return the family with the longest prefix among these names that has `queue` as a member."""
+    families = (name for name in declared if is_family(name) and len(queue) >= len(name))
+    return max((name for name in families if queue.startswith(name[:-1])), key=len, default=None)
 
 
 def warn_if_too_long(namespace: str, queue: str) -> None:

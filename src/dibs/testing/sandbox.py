@@ -174,7 +174,7 @@ class Sandbox:
         while self._clock.stop() < end:
             ticks = ticker.poll()  # a job may have changed a schedule
             brokers = self._worker.brokers.copy().items()
-            deadlines = [time for app, each in brokers for time in each.deadlines(app.queue_names)]
+            deadlines = [time for app, each in brokers for time in each.deadlines(app._queues.in_use(each))]
             self._clock.set(min([end, *ticks, *deadlines]))
             ticker.poll()
             outcomes += self._worker.drain()

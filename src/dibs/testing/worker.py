@@ -80,12 +80,16 @@ class InlineWorker:
             while True:
                 if self.transactions.flush():
                     last = None
-                apps = (app for app, each in self.brokers.copy().items() if each.has_work(app.queue_names))
-                if (app := next((app for app in apps if (app, app.queue_names) != last), None)) is None:
+                apps = (app for app, each in self.brokers.copy().items() if each.has_work(self.queues_of(app)))
+                if (app := next((app for app in apps if (app, self.queues_of(app)) != last), None)) is None:
                     return outcomes
-                last = app, app.queue_names
+                last = app, self.queues_of(app)
                 outcomes += self._drain_app(app)
                 self._rebookings.raise_if_endless()
+
+    def queues_of(self, app: Dibs) -> frozenset[str]:
+        """Return an app's queues, with the members of its families that have been used."""
+        return app._queues.in_use(self.brokers[app])
 
     def failed_jobs(self) -> list[Message]:
         """Return the jobs that have raised an exception and have not succeeded since."""
@@ -117,7 +121,7 @@ class InlineWorker:
         else:
             hooks.on_start = [self._enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
             hooks.on_stop = [lambda: _wait_while(lambda: broker.count_consumers() > 1), *hooks.on_stop]
-        queues = sorted(app.queue_names)
+        queues = sorted(self.queues_of(app))
         return Context().run(drain, broker.awaiting(awaited), queues, app._runner(), hooks, app._gating)
 
     def _enter(self) -> None:

@@ -21,6 +21,7 @@ from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
+from dibs.model.names import REMEMBERED_QUEUES
 
 #: A job is sent in one JSON value, which the server limits to 256 MiB.
 BODY_BYTES = 128 * 1024 * 1024
@@ -143,6 +144,8 @@ class Producer:
         """Give each waiting call its answer. A taken id refuses only its own call."""
         skew, may_notify, sent = self._database.clock.skew, self._database.may_notify, []
         known = self._queues.setdefault(connection.installation, set())
+        if len(known) > REMEMBERED_QUEUES:
+            known.clear()
         try:
             with connection.transaction(), suppress(IndexError):
                 while call := waiting.popleft():

@@ -32,7 +32,7 @@ from dibs.model import limits
 from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
-from dibs.model.names import DEAD_SUFFIX
+from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
@@ -106,7 +106,7 @@ class RabbitBroker:
 
     def declare(self, queues: Sequence[Queue]) -> None:
         """Make these queues. See `Broker.declare`."""
-        names = [queue.name for queue in queues]
+        names = [queue.name for queue in queues if not is_family(queue.name)]
         self._types.update((queue.name, queue.type) for queue in queues)
         producer = self._producer()
         producer.link.run(
@@ -133,7 +133,8 @@ class RabbitBroker:
         else:
             batch = batch_of(messages, self._names, reply_to=self.reply_queue, is_call=merges)
         is_gated = has_flows or GATE in batch.queues
-        self._known |= batch.queues - {GATE, FLOWS} if is_gated else batch.queues
+        if len(self._known) < REMEMBERED_QUEUES:
+            self._known |= batch.queues - {GATE, FLOWS} if is_gated else batch.queues
         self._check_sizes(batch, producer)
         if self._has_ledger:
             batch.records = enqueued_by(messages, producer.journal.withdrawn)
@@ -488,7 +489,7 @@ class RabbitBroker:
         """Declare queues. One that fails is declared again when it is used, and only that use gets the error."""
         answers = await ask_each(queues, lambda queue: topology.ensure(connection, [queue]))
         refusals = [error for error in answers.values() if error and not isinstance(error, BrokerUnavailable)]
-        if refusals and len(refusals) == len(self._types):
+        if refusals and len(refusals) == sum(not is_family(name) for name in tuple(self._types)):
             raise refusals[0]
         self._log_unavailable(answers)
 

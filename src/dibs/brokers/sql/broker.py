@@ -23,6 +23,7 @@ from dibs.brokers.tables import queries
 from dibs.errors import UnknownQueue
 from dibs.model.facts import Facts
 from dibs.model.message import Message
+from dibs.model.names import is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter
 from dibs.text.commands import command
@@ -66,6 +67,7 @@ class SqlBroker:
         """Create the missing queues."""
         names = [queue.name for queue in queues]
         self._ownership.add(names)
+        names = [name for name in names if not is_family(name)]
         stored = {self._prefix + name for name in names}
         if self._engine.is_interrupted():
             jobs = NewJobs((), self._prefix)

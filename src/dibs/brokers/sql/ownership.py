@@ -11,6 +11,7 @@ import json
 from collections.abc import Collection, Mapping
 
 from dibs.brokers.tables.connection import Connection
+from dibs.model.names import family_of, is_family
 
 # Reads the list of queues, and the primary key of dibs_owners for each.
 _FOREIGN_QUEUES = """
@@ -52,7 +53,9 @@ class Ownership:
         if self._own_queues is None:
             return frozenset()
         found = frozenset(name for (name,) in connection.execute(_FOREIGN_QUEUES, {"prefix": self.prefix}))
-        return found.difference(self.prefix + name for name in (*self._own_queues, *named))
+        own = [self.prefix + name for name in (*self._own_queues, *named)]
+        families = list(filter(is_family, own))
+        return frozenset(name for name in found.difference(own) if not family_of(name, families))
 
     def own_jobs(self, connection: Connection, jobs: Mapping[str, str]) -> Mapping[str, str]:
         """Return the entries of `jobs`, a mapping to job ids, whose job is not in a foreign queue."""

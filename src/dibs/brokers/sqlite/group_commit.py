@@ -26,6 +26,7 @@ from dibs.brokers.sqlite.job_table import FAULTS, INSERT_ONE, JOBS
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
+from dibs.model.names import REMEMBERED_QUEUES
 
 #: Seconds that the storing thread waits for each thread of the last commit. Each needs a third of that to return, one
 #: after the other; a commit takes twice as long.
@@ -171,6 +172,8 @@ class GroupCommit:
                 self._insert(changing, [each for each in batch if not isinstance(each.error, deadlocks.Deadlock)])
                 for handover in batch:
                     handover.is_inserted = handover.error is None
+            if len(self._known_queues) > REMEMBERED_QUEUES:
+                self._known_queues.clear()
             self._known_queues |= queues
             self._finish(batch)
         except deadlocks.Deadlock:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dibs.brokers.contract import QueueInfo
+from dibs.model.names import family_of
 from dibs.text.commands import command
 from dibs.tools.doctor.finding import Finding, count, list_names
 from dibs.tools.doctor.overdue import waits_since
@@ -36,18 +37,21 @@ def _unconsumed(scene: DoctorSnapshot) -> Iterator[Finding]:
         elif stranded := _stranded(scene, queue):
             yield stranded
         elif queue.ready:
+            family = None if queue.name in scene.named else family_of(queue.name, scene.named)
             yield Finding(
                 name="nobody-consumes",
                 severity="problem",
                 what=f"{count(queue.ready, 'job')} ready in queue {queue.name!r}, and no worker consumes it.",
-                why="Jobs do not run until a worker consumes their queue.",
+                why=f"A worker consumes a member of the family {family!r} only if -q names it."
+                if family
+                else "Jobs do not run until a worker consumes their queue.",
                 mend=scene.worker_command(queue.name),
             )
 
 
 def _stranded(scene: DoctorSnapshot, queue: QueueInfo) -> Finding | None:
     """Return a finding if jobs wait in a queue that the app does not declare, so that no restart will run them."""
-    if scene.tasks is None or queue.name in scene.named:
+    if scene.tasks is None or queue.name in scene.named or family_of(queue.name, scene.named):
         return None
     tasks = {task: number for (name, task), number in scene.backlog.counts.items() if name == queue.name and task}
     if not tasks:

@@ -18,6 +18,7 @@ from dibs.ledger.job_info import Backlog, JobInfo, JobSelection, Status
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
+from dibs.model.names import family_of, is_family
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
@@ -52,7 +53,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
     #: The app's tasks, or None if no app was named.
     tasks: frozenset[str] | None = None
-    #: The queues that the app or the user names.
+    #: The queues and families that the app or the user names.
     named: frozenset[str] = frozenset()
     #: Whether the app declares its queues.
     may_declare: bool = True
@@ -128,6 +129,8 @@ def gather(
     Raises:
         BrokerError: the broker is unreachable.
     """
+    named = frozenset(queue.name for queue in queues)
+    queues = [queue for queue in queues if not is_family(queue.name)]
     facts = broker.examine(queues, is_deep=is_deep)
     scene = DoctorSnapshot(
         facts=facts,
@@ -136,7 +139,7 @@ def gather(
         app=app,
         url=url,
         tasks=None if tasks is None else frozenset(tasks),
-        named=frozenset(queue.name for queue in queues),
+        named=named,
         may_declare=may_declare,
         gating=gating,
         declared=schedules,
@@ -159,8 +162,9 @@ def _ask_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> 
 
 
 def _ask_former_queues(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
-    """Add the queues that only waiting jobs name, because RabbitMQ cannot list them."""
-    others = {queue for queue, _ in scene.backlog.counts} - {queue.name for queue in scene.queues}
+    """Add the queues that only waiting jobs name, and members with dead letters. RabbitMQ cannot list them."""
+    members = {job.queue for job in scene.dead if family_of(job.queue, scene.named)}
+    others = members.union(queue for queue, _ in scene.backlog.counts) - {queue.name for queue in scene.queues}
     return _ask_queues(scene, broker, [*names, *others]) if others else scene
 
 

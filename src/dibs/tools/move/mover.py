@@ -13,6 +13,7 @@ from contextlib import closing
 from dibs.brokers.contract import Broker, Queue
 from dibs.brokers.move_contract import Movable, MoveItem, MoveSink, MoveSource, MoveState
 from dibs.errors import BrokerError, HandoverUncertain, UsageError
+from dibs.model.names import family_of
 from dibs.tools.move.schedules import move_schedules
 from dibs.tools.move.tally import MoveCounts, Refused
 
@@ -226,6 +227,8 @@ class Mover:
             name = piece.message.queue
             if name not in self._made:
                 made = Queue(name=name, type="classic" if piece.message.task is None else "quorum")
+                if family := family_of(name, self._types):
+                    made = Queue(name=name, type=self._types[family].type)
                 self._target.declare([self._types.get(name, made)])
                 self._made.add(name)
 

@@ -114,7 +114,7 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnaps
         note = f"Workers and failures are unavailable: {status.no_ledger}"
     if tags and not page.jobs and not note:
         note = explain_no_match(tags, app.jobs)
-    if not (status.queues or app.queue_names) and not broker.capabilities.lists_queues and not note:
+    if not (status.queues or app.declared()) and not broker.capabilities.lists_queues and not note:
         note = "This broker can't list its queues, and none has been used yet. Name the app with --app."
     return TopSnapshot(
         at=now(),

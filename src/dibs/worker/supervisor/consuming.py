@@ -6,8 +6,9 @@ import logging
 from contextlib import closing, suppress
 
 from dibs.brokers import connect
-from dibs.brokers.contract import Broker, Consumer
-from dibs.errors import BadURL, BrokerError, UnknownQueue
+from dibs.brokers.contract import Broker, Consumer, Queue
+from dibs.errors import BadName, BadURL, BrokerError, UnknownQueue
+from dibs.model.names import check_queue_name, family_of, is_family
 from dibs.worker.frames import Ready
 from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.prefetch import MOST
@@ -23,15 +24,21 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
         BadURL: the broker cannot be shared with other processes.
         BrokerError: the broker cannot be used.
     """
-    names = sorted(queue.name for queue in ready.queues)
+    declared = {queue.name: queue for queue in ready.queues}
+    names = sorted(name for name in declared if not is_family(name))
     chosen = tuple(dict.fromkeys(name if name in names else name.strip() for name in options.queues))
-    undeclared = set(chosen) - set(names)
+    members = _find_members([name for name in chosen if name not in names], declared)
+    undeclared = set(chosen).difference(names, (member.name for member in members))
     if unknown := sorted(undeclared - _find_stranded(ready, undeclared)):
         raise UnknownQueue(
-            f"The app has no queue {unknown[0]!r}; it has: {', '.join(names) or 'none'}. "
+            f"The app has no queue {unknown[0]!r}; it has: {', '.join(sorted(declared)) or 'none'}. "
             f"Declare it in the app with app.queue({unknown[0]!r})."
         )
-    if not names:
+    if declared and not (names or chosen):
+        raise UnknownQueue(
+            f"{options.app} has only families of queues. Name the members to consume, as in -q {min(declared)[:-1]}1."
+        )
+    if not declared:
         raise UnknownQueue(
             f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
             "that define its tasks in the module of the app."
@@ -42,7 +49,7 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
             f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
             "Use app.drain() in the process itself, or a broker that is shared, such as sqlite:///dibs.db."
         )
-    broker.declare(ready.queues)
+    broker.declare([*ready.queues, *members])
     for name in sorted(undeclared):
         log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
     queues = chosen or tuple(names)
@@ -50,6 +57,23 @@ def consume(ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tup
     if options.queue_order == "strict" and len(queues) > 1:
         consumer.use_strict_order()
     return broker, consumer, queues
+
+
+def _find_members(names: list[str], declared: dict[str, Queue]) -> list[Queue]:
+    """Return the queues among `names` that belong to a family, each with the family's type."""
+    if patterns := [name for name in names if is_family(name)]:
+        raise UnknownQueue(
+            f"-q {patterns[0]!r}: a worker cannot consume a whole family of queues. Name each member with its own "
+            f"-q, as in -q {patterns[0][:-1]}1 -q {patterns[0][:-1]}2."
+        )
+    try:
+        return [
+            Queue(name=check_queue_name(name), type=declared[family].type)
+            for name in names
+            if (family := family_of(name, declared))
+        ]
+    except BadName as error:
+        raise UnknownQueue(str(error)) from None
 
 
 def _find_stranded(ready: Ready, names: set[str]) -> set[str]:

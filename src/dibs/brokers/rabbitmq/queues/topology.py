@@ -27,7 +27,7 @@ from dibs.brokers.rabbitmq.ledger.entries import Entry, InUse
 from dibs.brokers.rabbitmq.ledger.streams import LedgerNames, Streams
 from dibs.errors import BadName, BrokerUnavailable, LedgerUnavailable, QueueMismatch
 from dibs.model.message import now_ms
-from dibs.model.names import DEAD_SUFFIX
+from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, family_of
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -221,6 +221,9 @@ class Topology:
         """
         if not self.may_declare:
             return
+        queues = tuple(queues)
+        if len(self._declaring_queue) > 2 * REMEMBERED_QUEUES:  # each has its dead letters
+            self._forget_members(keep=frozenset(queues))
         for queue in queues:
             await self._ensure_queue(connection, queue)
         if levels > self._levels:
@@ -239,6 +242,15 @@ class Topology:
         """Store entries in the control stream, unless the ledger is off. Raises as `control.order` does."""
         if self._streams is not None:
             await control.order(connection, self._streams, wanted)
+
+    def _forget_members(self, keep: Collection[str]) -> None:
+        """Forget the queues that have no configured type of their own. They are declared again at their next use."""
+        for queue, lock in tuple(self._declaring_queue.items()):
+            name = queue.removesuffix(DEAD_SUFFIX)
+            if not (lock.locked() or name in keep or name in self._types or queue in (GATE, FLOWS)):
+                del self._declaring_queue[queue]
+                for known in (self._queues, self.foreign, self.classic):
+                    known.discard(queue)
 
     async def _ensure_exchanges(self, connection: Connection) -> None:
         """Declare the exchanges for new jobs and for due jobs. Every work queue is bound to both."""
@@ -313,7 +325,7 @@ class Topology:
         """
         is_dead = queue.endswith(DEAD_SUFFIX)
         stored = self.names.dead(queue.removesuffix(DEAD_SUFFIX)) if is_dead else self.names.stored(queue)
-        kind = self._types.get(queue, "quorum")
+        kind = self._types.get(queue) or self._types.get(family_of(queue, tuple(self._types)) or "", "quorum")
         is_ours = await self._declare_or_adopt(connection, stored, QUORUM if is_dead else ARGUMENTS[kind])
         if not is_dead and not (is_ours and kind == "quorum"):
             self.foreign.add(queue)
