@@ -59,7 +59,8 @@ def _class(name, kind):
             continue
         for member in vars(base):
             value = getattr(kind, member, None)
-            if member == "__init__" and inspect.isfunction(value) and kind is not dibs.Task:  # only dibs makes tasks
+            is_made_by_dibs = name in ("dibs.Task", "dibs.JobCall")
+            if member == "__init__" and inspect.isfunction(value) and not is_made_by_dibs:
                 yield from _function(name, value)
             elif not member.startswith("_") and hasattr(kind, member):
                 yield f"name {name}.{member}"

@@ -46,7 +46,7 @@ _INTERNAL = {
     "Message": {"after_crash", "after_failure"},
 }
 #: Classes with an `__init__` that only dibs calls.
-_RETURNED = {"Task", "Job", "CurrentJob", "Control"}
+_RETURNED = {"Task", "Job", "CurrentJob", "JobCall", "Control"}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
