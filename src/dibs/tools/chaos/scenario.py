@@ -420,6 +420,7 @@ class _Trial:
             seconds=f"{report.seconds:g}",
             limits=self._plan.limits,
             flows=self._plan.has_flows,
+            preload=self._options.preloads,
             url=self._options.url,
         )
         screen.line(f"To repeat this run: {again}")
