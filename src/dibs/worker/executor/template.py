@@ -54,9 +54,10 @@ class Template:
         with suppress(ConnectionError):  # the supervisor is gone, which the next read notices
             os.write(descriptor, PID.pack(os.getpid()))
         # The line needs the original `poll`, as without a template. gevent's works only on its own thread.
-        patched, vars(select)["poll"] = vars(select).get("poll", self._poll), self._poll
+        names: Any = vars(select)
+        patched, names["poll"] = names.get("poll", self._poll), self._poll
         self._line.connect(descriptor, permits)
-        vars(select)["poll"] = patched
+        names["poll"] = patched
         self._line.set_up()
 
     def exit_executor(self) -> NoReturn:
