@@ -38,6 +38,7 @@ _OWN_PORTS = range(12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 _PORTS = itertools.cycle(random.SystemRandom().sample(_OWN_PORTS, len(_OWN_PORTS)))
 #: What RabbitMQ logs if it cannot bring itself, a virtual host or a queue back from its files.
 _FAILED_RECOVERY = re.compile("BOOT FAILED|Unable to recover vhost|quorum queue .* could not be (re)?started")
+_PRELOAD = Path(__file__).with_name("rabbit_preload.erl")
 _AMQP_HEADER = b"AMQP\x00\x00\x09\x01"
 _METHOD_FRAME = b"\x01"
 
@@ -108,7 +109,7 @@ class Node:
         with (self._directory / "console.log").open("ab") as console:
             self._process = subprocess.Popen(
                 self._command("rabbitmq-server"),
-                env=self._environment(),
+                env=self._environment() | self._preloading(),
                 cwd=self._directory,
                 stdin=subprocess.DEVNULL,
                 stdout=console,
@@ -345,6 +346,11 @@ class Node:
             ),
             "RABBITMQ_CTL_ERL_ARGS": f"{no_epmd} -dist_listen false",
         }
+
+    def _preloading(self) -> dict[str, str]:
+        """Return the variable that halves the boot of RabbitMQ 3. Later releases load few modules, and faster."""
+        is_slow = self._release.version < (4,) and self._root == Path("/")
+        return {"ERL_AFLAGS": f'-run file eval "{_PRELOAD}"'} if is_slow else {}
 
     def _wait_ready(self, process: subprocess.Popen[bytes]) -> None:
         deadline = time.monotonic() + _READY_WITHIN
