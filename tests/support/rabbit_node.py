@@ -33,9 +33,8 @@ _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_availa
 _SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536"
 #: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
 _MOST_QUEUES = 150
-#: Each test process has ports of its own, so that none takes the port of a node that is down for a moment.
-_OWN_PORTS = range(12000 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]), 22000, 16)
-_PORTS = itertools.cycle(random.SystemRandom().sample(_OWN_PORTS, len(_OWN_PORTS)))
+#: How many processes on one machine can have ports of their own.
+_SHARES = 50
 #: What RabbitMQ logs if it cannot bring itself, a virtual host or a queue back from its files.
 _FAILED_RECOVERY = re.compile("BOOT FAILED|Unable to recover vhost|quorum queue .* could not be (re)?started")
 _PRELOAD = Path(__file__).with_name("rabbit_preload.erl")
@@ -382,6 +381,23 @@ class Node:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
+
+
+def _claim_ports() -> list[int]:
+    """Return ports that no other test process uses, so that none takes the port of a node that is down for a moment.
+
+    The claim is a socket that stays bound to the first port of the share until the process ends.
+    """
+    for first in range(12000, 12000 + _SHARES):
+        with socket.socket() as claim, contextlib.suppress(OSError):
+            claim.bind(("127.0.0.1", first))
+            claim.detach()
+            ports = range(first + _SHARES, 22000, _SHARES)
+            return random.SystemRandom().sample(ports, len(ports))
+    raise RuntimeError(f"More than {_SHARES} test processes are running.")
+
+
+_PORTS = itertools.cycle(_claim_ports())
 
 
 def _free_port() -> int:
