@@ -143,11 +143,15 @@ def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: S
 
     with impatient(stage), Load(stage.app) as load:
         load.go_on()
-        rabbit_node.restart()
+        # A program that starts waits 30 s for its server. The boot after a kill can take longer on a busy machine.
+        with rabbit_node.stopped():
+            late = stage.start_worker("-p", "1")
+            command = run_cli(rabbit_node.url, "send", f"{stage.namespace}.plain", "hello")
+            until(lambda: "No connection" in late.log)
+        workers.append(late.wait_ready())
+        said, _ = command.communicate(timeout=60)
         load.go_on()
         rabbit_node.kill()
-        late = stage.start_worker("-p", "1")
-        command = run_cli(rabbit_node.url, "send", f"{stage.namespace}.plain", "hello")
         rabbit_node.start()
         load.go_on()
 
@@ -155,8 +159,6 @@ def test_a_server_that_is_restarted_and_killed_under_load_loses_nothing(stage: S
     assert_told_in_time(load)
     for worker in workers:
         assert_calm(worker, outages=2)
-    assert_calm(late.wait_ready())
-    said, _ = command.communicate(timeout=60)
     assert command.returncode == 0 or (
         command.returncode == 1 and "can't be reached" in said
     )  # slower than its timeout
@@ -389,7 +391,7 @@ def assert_all_gone(stage: Stage, worker: Worker, *, dead_letters: int = 0, is_r
     worker.signal(signal.SIGTERM)
     assert worker.wait() == 0
     if is_run_again:
-        assert stage.worker("--burst", "-p", "1").wait() == 0
+        assert stage.start_worker("--burst", "-p", "1").wait() == 0
     consumer = stage.app.broker.consume(["default"], limit=1)
     assert receive_nothing(consumer)
     consumer.close()

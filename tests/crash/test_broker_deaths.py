@@ -48,7 +48,7 @@ def test_a_thousand_confirmed_jobs_survive_a_killed_server(stage: Stage, rabbit_
     rabbit_node.kill()
     rabbit_node.start()
 
-    assert stage.worker("--burst", "-p", "2").wait(120) == 0
+    assert stage.start_worker("--burst", "-p", "2").wait(120) == 0
     assert done(stage) == keys
 
 

@@ -127,7 +127,7 @@ def test_a_burst_ends_when_nothing_is_ready(stage: Stage) -> None:
     for number in range(30):
         stage.enqueue("work", str(number))
 
-    worker = stage.worker("-p", "2", "--burst")
+    worker = stage.start_worker("-p", "2", "--burst")
 
     assert worker.wait() == 0
     assert len(stage.events("end")) == 30

@@ -23,6 +23,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 
+import pika
+
 from tests.support.rabbit_releases import RELEASE, Release
 from tests.support.waiting import until
 
@@ -30,7 +32,8 @@ _READY_WITHIN = 90.0
 #: What lets a node watch its memory where no /proc is mounted.
 _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_available_override_value = 4GB\n"
 #: Several nodes share a machine. By default each would bind its busiest thread to the same core.
-_SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536"
+#: The last two flags save wake-ups and garbage collections.
+_SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536 +IOs false +hms 2586"
 #: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
 _MOST_QUEUES = 150
 #: How many processes on one machine can have ports of their own.
@@ -139,22 +142,33 @@ class Node:
 
     def restart(self) -> None:
         """Stop RabbitMQ in good order and start it from its files. Its VM stays, which saves most of a boot."""
-        self.eval("ok = rabbit:stop(), ok = rabbit:start().")
-        self.starts += 1
+        with self.stopped():
+            pass
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Keep RabbitMQ down for a while, in the middle of a `restart`."""
+        self.eval("ok = rabbit:stop().")
+        try:
+            yield
+        finally:
+            self.eval("ok = rabbit:start().")
+            self.starts += 1
 
     def prepare(self) -> None:
         """Make the node ready for the next test. Data that a crash may have damaged is removed, and so is clutter."""
         if self._process is None:
             shutil.rmtree(self._directory / "mnesia", ignore_errors=True)
             self.start()
+            self._make_first_stream()
         elif (
             self._was_killed
             or self.has_lost_log_writer()
             or int(self.eval("rabbit_amqqueue:count().")) > _MOST_QUEUES
         ):
-            self.eval("ok = rabbit:stop().")
-            shutil.rmtree(self._directory / "mnesia")
-            self.eval("ok = rabbit:start().")
+            with self.stopped():
+                shutil.rmtree(self._directory / "mnesia")
+            self._make_first_stream()
         self._was_killed = False
         self._log_start = self._log.stat().st_size if self._log.exists() else 0
 
@@ -287,6 +301,14 @@ class Node:
     ) -> None:
         self.close()
 
+    def _make_first_stream(self) -> None:
+        """Start the coordinator of streams, which exists from the first stream on, as on a server that is in use.
+
+        If RabbitMQ 3.10 is killed right after it has started the coordinator, its streams never work again.
+        """
+        with contextlib.closing(pika.BlockingConnection(pika.URLParameters(f"{self.url}%2f"))) as connection:
+            connection.channel().queue_declare("first", durable=True, arguments={"x-queue-type": "stream"})
+
     def _call_users(self, function: str, *texts: str) -> None:
         arguments = ", ".join(f"<<{json.dumps(text)}>>" for text in (*texts, "tests"))
         self.eval(f"ok = rabbit_auth_backend_internal:{function}({arguments}).")
@@ -304,7 +326,7 @@ class Node:
         if not cookie.exists():
             cookie.write_text(self._cookie)
             cookie.chmod(0o400)
-        lines = f"listeners.tcp.1 = 127.0.0.1:{self.port}\n"
+        lines = f"listeners.tcp.1 = 127.0.0.1:{self.port}\nlog.console = false\nlog.file.level = warning\n"
         if self._root != Path("/"):
             lines += _WITHOUT_PROC
         if self._has_management:
