@@ -7,18 +7,23 @@ PYTHON ?=
 ARGS ?=
 VENV := .venv
 BIN := $(VENV)/bin
-PYTEST := $(BIN)/python -m pytest
+PYTEST := tools/in_memory $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
 PROCESSES := 5
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
+NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest
 OLDER_SENTRY := sentry-2.78.0
 CLUSTER := tests/crash/test_rabbit_cluster.py
 MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_model.py)
-CHAOS := $(MODELS) $(addprefix tests/crash/test_,chaos.py flow_chaos.py moving_killed.py schedules.py bad_messages.py \
+RANDOM_KILLS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py
+CHAOS := $(MODELS) $(RANDOM_KILLS) $(addprefix tests/crash/test_,moving_killed.py schedules.py bad_messages.py \
 	broken_rabbitmq.py broker_deaths.py)
+# These ask nothing of a server that the other conformance tests do not, so they run on the system's releases only.
+RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
+	schedule_deployments.py)
 NEWEST_POSTGRES := 18
 PROOF := tests/crash/test_postgres_proof.py
 MISSING := .releases/missing
@@ -40,7 +45,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry newest-python test-postgres test-releases test-macos test-wine wine check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-macos test-wine wine check lint types docs reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -63,31 +68,34 @@ test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with eac
 	@tools/releases dibs-0.2.0
 	$(PYTEST) -n 3 tests/compat $(ARGS)
 
-newest-python:
-	@tools/releases $(NEWEST_PYTHON)
-	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
+test-python: $(VENV)/.installed-newest ## Run the quick tests on the newest Python and SQLite (needs micromamba)
+	$(NEWEST_PYTEST) $(QUICK) $(addprefix --ignore ,$(MODELS) tests/test_bench.py) $(ARGS)
 
-test-python: newest-python ## Run the quick tests on the newest Python and SQLite (needs micromamba)
-	.releases/$(NEWEST_PYTHON)/bin/python -m pytest $(QUICK) $(ARGS)
+test-django: system $(VENV)/.installed-newest ## Run the Django tests on the newest Python and Django (needs micromamba)
+	$(NEWEST_PYTEST) -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
 
-test-django: system newest-python ## Run the Django tests on the newest Python and Django (needs micromamba)
-	.releases/$(NEWEST_PYTHON)/bin/python -m pytest -n 3 --dist loadfile tests/django/newest tests/django/test_*.py $(ARGS)
-
-test-sentry: $(VENV)/.installed-dev newest-python ## Run the Sentry tests with version 2 of its SDK (needs micromamba)
+test-sentry: $(VENV)/.installed-newest ## Run the Sentry tests with version 2 of its SDK (needs micromamba)
 	@tools/releases $(OLDER_SENTRY)
-	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) .releases/$(NEWEST_PYTHON)/bin/python -m pytest -q -n 3 --dist loadfile \
+	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) $(NEWEST_PYTEST) -q -n 3 --dist loadfile \
 		-m "not rabbitmq" $$(find tests -name test_sentry.py) $(ARGS)
 
-test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreSQL, and long ones with failovers (needs micromamba)
+test-postgres: system $(VENV)/.installed-dev ## Run tests on the newest PostgreSQL (needs micromamba)
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
-	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance tests/brokers/postgres $(ARGS)
-	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) -n 3 $(PROOF) $(ARGS)
+	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) $(MANY) -m "postgres and not rabbitmq" tests/conformance tests/brokers/postgres \
+		$(addprefix --ignore ,$(RULES)) $(ARGS)
 
-test-releases: system $(VENV)/.installed-dev ## Run tests on a cluster, RabbitMQ 4.2 (micromamba) and the newest (root)
-	$(PYTEST) $(CLUSTER)
+test-releases: system $(VENV)/.installed-dev ## Run tests on RabbitMQ 4.2 (micromamba) and the newest (root)
 	@mkdir -p .releases && : >$(MISSING)
 	$(call on_release,4.2,-m "rabbitmq and releases" tests/brokers/rabbitmq)
-	$(call on_release,newest,-m "rabbitmq and (releases or conformance)" $(addprefix --ignore ,$(CLUSTER) $(MODELS)))
+	$(call on_release,newest,-m "rabbitmq and (releases or conformance)" $(addprefix --ignore ,$(CLUSTER) $(RANDOM_KILLS) $(RULES)))
+	@sed 's/^/NOT TESTED: /' $(MISSING)
+
+test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and the newest PostgreSQL (micromamba) and RabbitMQ (root)
+	@tools/releases postgresql-$(NEWEST_POSTGRES)
+	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) -n 3 $(PROOF) $(ARGS)
+	$(PYTEST) $(CLUSTER) $(ARGS)
+	@: >$(MISSING)
+	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
 	@sed 's/^/NOT TESTED: /' $(MISSING)
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
@@ -100,7 +108,7 @@ wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micro
 	@tools/setup wine
 	@tools/releases windows-3.11
 
-releases: system wine newest-python ## Install all other versions in advance; each target above installs its own
+releases: system wine $(VENV)/.installed-newest ## Install all other versions in advance; each target above installs its own
 	@for name in dibs-0.1.0 dibs-0.2.0 $(OLDER_SENTRY) postgresql-$(NEWEST_POSTGRES); do tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # test-releases names the missing ones
 
@@ -145,3 +153,10 @@ $(VENV)/.installed: pyproject.toml src/dibs/version.py tools/setup tools/constra
 $(VENV)/.installed-dev: pyproject.toml src/dibs/version.py tools/setup tools/constraints.txt
 	@tools/setup venv dev
 	@touch $@ $(VENV)/.installed
+
+$(VENV)/.installed-newest: $(VENV)/.installed-dev .releases/$(NEWEST_PYTHON)/.installed
+	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --constraint tools/constraints.txt --editable ".[dev]"
+	@touch $@
+
+.releases/$(NEWEST_PYTHON)/.installed:
+	@tools/releases $(NEWEST_PYTHON)
