@@ -26,6 +26,7 @@ FILE_AND_CONSOLE = """
 file = logging.FileHandler(HOME / "app.log")
 file.setFormatter(logging.Formatter("%(job)s %(levelname)s %(reason)s", defaults={"job": "-", "reason": "-"}))
 logging.basicConfig(handlers=[file, logging.StreamHandler()])
+dibs.worker.executor.outcome_writer._TIMEOUT = 600  # or a busy machine lets a job crash before a record is confirmed
 """
 BLOCKED = """
 class Blocked(logging.Handler):

@@ -26,6 +26,8 @@ _MOST = 10_000
 _MOST_SENDS = 3
 #: Milliseconds after a new job during which a full executor counts as working through short jobs.
 _RECENT_MS = 1000
+#: Milliseconds for which records wait for a free slot before they go to such an executor.
+_PATIENCE_MS = 1000
 #: Seconds for which a stopping worker waits for the next confirmation.
 _TIMEOUT = 10.0
 _DROPPED = "records of dibs.outcomes were dropped; check the app's log handlers cause=%s"
@@ -45,6 +47,7 @@ class OutcomeSender:
         self.is_wanted = False
         self._numbers = itertools.count()
         self._waiting: list[_Record] = []
+        self._waiting_since = 0
         self._sent: dict[Child, dict[int, _Record]] = {}
         self._count = 0
         self._is_full = False
@@ -57,6 +60,8 @@ class OutcomeSender:
             return
         if self._count < _MOST:
             self._count += 1
+            if not self._waiting:
+                self._waiting_since = now_ms()
             self._waiting.append(_Record(LogOutcome(next(self._numbers), entry)))
         elif not self._is_full:
             self._is_full = True
@@ -68,13 +73,7 @@ class OutcomeSender:
             return
         for dead in [child for child in self._sent if child not in children]:
             self._take_back(dead)
-        if not self._waiting:
-            return
-        able = [child for child in children if child.is_ready and not (child.is_stopped or child.overdue)]
-        recent = now_ms() - _RECENT_MS
-        readers = [child for child in able if len(child.running) < slots]
-        readers += [child for child in able if max(child.since.values(), default=0) > recent]
-        if readers:
+        if self._waiting and (readers := self._readers(children, slots)):
             for record in self._waiting:
                 record.sends += 1
                 readers[0].post(record.frame)
@@ -82,9 +81,23 @@ class OutcomeSender:
             self._waiting = []
             self._deadline = time.monotonic() + _TIMEOUT
 
+    def _readers(self, children: Sequence[Child], slots: int) -> list[Child]:
+        """Return the executors with a free slot, or as a last resort those that short jobs keep full.
+
+        A full executor reads nothing until a job ends, and that job may take hours or crash.
+        """
+        able = [child for child in children if child.is_ready and not (child.is_stopped or child.overdue)]
+        free = [child for child in able if len(child.running) < slots]
+        now = now_ms()
+        if free or now - self._waiting_since < _PATIENCE_MS or not all(child.is_ready for child in children):
+            return free
+        return [child for child in able if max(child.since.values(), default=0) > now - _RECENT_MS]
+
     def _take_back(self, dead: Child) -> None:
         records = self._sent.pop(dead).values()
         again = [record for record in records if record.sends < _MOST_SENDS]
+        if again:
+            self._waiting_since = now_ms()
         self._waiting[:0] = again
         if len(again) < len(records):
             self._count -= len(records) - len(again)
@@ -98,12 +111,13 @@ class OutcomeSender:
         self._deadline = time.monotonic() + _TIMEOUT
 
     def asks_for_executor(self, children: Sequence[Child]) -> bool:
-        """Return True, once, if a stopping worker has records and no executor left for them."""
-        if not self._waiting or self._has_asked_for_executor or any(map(_may_log, children)):
+        """Return whether a stopping worker has records and no executor left for them."""
+        if not self._waiting or any(map(_may_log, children)):
             return False
-        self._has_asked_for_executor = True
-        self._deadline = time.monotonic() + _TIMEOUT  # a new executor may not appear at once
-        return True
+        if not self._has_asked_for_executor:
+            self._has_asked_for_executor = True
+            self._deadline = time.monotonic() + _TIMEOUT  # the supervisor may be unable to start one at once
+        return time.monotonic() < self._deadline
 
     def is_busy(self, children: Sequence[Child]) -> bool:
         """Return whether a stopping worker must wait for records."""
