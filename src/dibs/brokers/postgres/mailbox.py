@@ -67,6 +67,8 @@ class Mailbox:
         self._room = 0
         #: The owner's last `take` left room, or there was none.
         self._is_hungry = True
+        #: In a strict order, requeued jobs wait for `collect`. A claim cannot see them, so it would overtake them.
+        self._is_requeueing = False
         self._arrived: list[Delivery] = []
         self._taken: dict[Receipt, Delivery] = {}
         self._lost: set[Receipt] = set()
@@ -89,6 +91,9 @@ class Mailbox:
             requests.number += 1
             for delivery, _ in outcomes:
                 self._taken.pop(delivery.receipt, None)
+            if self.is_strict and any(isinstance(outcome, Released) for _, outcome in outcomes):
+                self._requeue(self._arrived)
+                self._arrived = []
             if not (outcomes and self.is_in_background):  # otherwise `take` follows, so that a claim joins them
                 self._wake_thread()
             return requests.number
@@ -131,7 +136,8 @@ class Mailbox:
             if self._arrived and time.monotonic() < self.lease_end:  # otherwise another worker may have them
                 taken, surplus, self._arrived = self._arrived[:limit], self._arrived[limit:], []
                 self._taken |= {each.receipt: each for each in taken}
-                self._requests.outcomes += [(each, Released()) for each in surplus]
+                if surplus:
+                    self._requeue(surplus)
             self._is_hungry = len(taken) < limit
             had_room = self._room > 0
             self._room = max(0, limit - len(taken) - len(self._arrived)) if self.is_in_background else 0
@@ -167,7 +173,7 @@ class Mailbox:
     def room(self) -> int:
         """How many jobs the thread may claim."""
         with self._changed:
-            return 0 if self.is_closing else self._room
+            return 0 if self.is_closing or self._is_requeueing else self._room
 
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""
@@ -177,6 +183,7 @@ class Mailbox:
                 self.for_thread.clear()
             new, self._requests = self._requests, Requests(number=self._requests.number)
             new.is_closing = self.is_closing
+            self._is_requeueing = False
         new.notes[:0], new.outcomes[:0] = unfinished.notes, unfinished.outcomes
         new.polls_scheduler |= unfinished.polls_scheduler
         return new
@@ -184,6 +191,10 @@ class Mailbox:
     def put(self, deliveries: Sequence[Delivery]) -> None:
         """Pass on the result of a claim."""
         with self._changed:
+            if self._is_requeueing:
+                self._requeue(deliveries)
+                self._wake_thread()
+                return
             self._arrived += deliveries
             self._room = max(0, self._room - len(deliveries)) if self.is_in_background else 0
             if deliveries:
@@ -241,6 +252,10 @@ class Mailbox:
             if not self._users:
                 self.for_owner.close()
                 self.for_thread.close()
+
+    def _requeue(self, deliveries: Sequence[Delivery]) -> None:
+        self._requests.outcomes += [(each, Released()) for each in deliveries]
+        self._is_requeueing = self.is_strict
 
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
         if not receipts:
