@@ -222,3 +222,15 @@ def test_without_a_ledger_whoever_asks_is_told_so(rabbit_shell: Shell) -> None:
     ):
         assert "ledger=off" in shell.refused(*command, code=1)
     assert shell.ok("queues").out != ""
+
+
+def test_a_move_says_that_it_cannot_list_the_members_of_a_family(rabbit_shell: Shell) -> None:
+    shell = rabbit_shell
+    with (shell.directory / "tasks.py").open("a") as file:
+        file.write('\napp.queue("export-*")\n')
+    url = f"{shell.env['DIBS_URL']}?ledger=off"
+    shell.ok("enqueue", "tasks:app.fail", '"x"', DIBS_URL=url)
+
+    ran = shell.ok("move", url, "sqlite:///target.db", "--dry-run")
+
+    assert "cannot list the members of export-*" in ran.err

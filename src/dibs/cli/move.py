@@ -182,6 +182,7 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
     """
     from dibs.brokers.contract import known_queues  # noqa: PLC0415
     from dibs.errors import UsageError  # noqa: PLC0415
+    from dibs.model.names import is_family  # noqa: PLC0415
 
     if options.queues:
         remove_padding(options, origin)
@@ -193,6 +194,12 @@ def _names(options: argparse.Namespace, origin: Broker, known: Collection[str]) 
     if not found:
         raise UsageError(
             f"{origin.location} can't list its queues. Name them with -q, or their app with --app or DIBS_APP."
+        )
+    if families := ", ".join(sorted(filter(is_family, known))):
+        print(
+            f"dibs: {origin.location} cannot list the members of {visible(families)}. "
+            "Members that its ledger does not know are left out; name them with -q.",
+            file=sys.stderr,
         )
     return found
 
