@@ -169,6 +169,7 @@ class RabbitBroker:
         """Return the named queues and those that this broker has used. AMQP cannot list others.
 
         An unavailable queue is logged and left out, unless all are unavailable: then its error is raised.
+        While this broker consumes, such a queue is listed without consumers, so that it does not look drained.
         """
         wanted = sorted(self._known.union(names, [LOST]))
         producer = self._producer()
@@ -510,6 +511,8 @@ class RabbitBroker:
                 del answers[queue]
         self._log_unavailable(answers)
         depths = {queue: answer for queue, answer in answers.items() if isinstance(answer, tuple)}
+        if any(not consumer.is_closed for consumer in self._consumers):
+            depths |= {queue: (0, 0) for queue in stored if isinstance(answers[queue], BrokerUnavailable)}
         letters = {queue: depths.get(queue + DEAD_SUFFIX, (0, 0))[0] for queue in queues}
         if letters[LOST]:
             depths[LOST] = 0, 0  # it has dead letters only
