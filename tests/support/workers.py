@@ -70,7 +70,8 @@ class Worker:
     def wait_ready(self) -> Worker:
         """Wait until it consumes."""
         until(lambda: "worker ready" in self.log or self._process.poll() is not None)
-        assert self._process.poll() is None, self.log
+        assert "worker ready" in self.log, self.log
+        assert not self._process.poll(), self.log  # with --burst, it may be done already
         return self
 
     def signal(self, number: signal.Signals) -> None:
