@@ -19,6 +19,8 @@ from tests.support.worlds import World
 
 #: For slow tests of executors, in which PostgreSQL would run the same code as SQLite.
 on_one_database = pytest.mark.parametrize("shared_world", ["sqlite", "rabbitmq"], indirect=True)
+#: For tests of what happens within a worker, which gives its broker nothing that other tests do not give it too.
+on_one_broker = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
 
 
 class Stage:

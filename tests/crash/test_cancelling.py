@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import until
 
 
@@ -38,6 +38,7 @@ def test_a_coroutine_that_runs_is_cancelled_and_cleans_up(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("name", ["sleep_on", "spin_on"])
+@on_one_broker
 def test_a_function_on_the_main_thread_is_cancelled_and_cleans_up(stage: Stage, name: str) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
     (executor,) = worker.executors
@@ -55,6 +56,7 @@ def test_a_function_on_the_main_thread_is_cancelled_and_cleans_up(stage: Stage, 
 
 
 @pytest.mark.parametrize("module", ["plain_tasks", "tasks"])
+@on_one_broker
 def test_a_function_on_a_thread_is_cancelled_and_those_beside_it_are_not(
     stage: Stage, module: str, tmp_path: Path
 ) -> None:

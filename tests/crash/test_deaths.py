@@ -16,7 +16,7 @@ import pytest
 
 from dibs.brokers.rabbitmq.ledger.entries import Began
 from dibs.worker.supervisor.crashes import CRASH_LIMIT, OF_ANY_CAUSE, OF_DEATHS
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import until
 from tests.support.workers import Worker, is_alive
 from tests.support.worlds_rabbitmq import RabbitWorld
@@ -93,6 +93,7 @@ def test_the_run_that_a_killed_worker_lost_is_told_with_the_one_that_came_instea
     assert lost.started < lost.ended <= done.started
 
 
+@on_one_broker
 def test_executors_die_with_their_supervisor(stage: Stage) -> None:
     worker = stage.worker("-p", "2")
     stage.enqueue("work", "a", 60.0)
@@ -150,6 +151,7 @@ def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:
     assert worker.log.count("job will be tried again") == 2  # the killer's first two crashes, and nobody else's
 
 
+@on_one_broker
 def test_executors_that_die_together_are_all_replaced(stage: Stage) -> None:
     worker = stage.worker("-p", "4")
     until(lambda: len(worker.executors) == 4)
@@ -162,6 +164,7 @@ def test_executors_that_die_together_are_all_replaced(stage: Stage) -> None:
     until(lambda: len(worker.executors) == 4)
 
 
+@on_one_broker
 def test_a_coroutine_that_cancels_itself_has_failed_and_its_slot_is_free(stage: Stage) -> None:
     stage.worker("-p", "1")
 
@@ -172,6 +175,7 @@ def test_a_coroutine_that_cancels_itself_has_failed_and_its_slot_is_free(stage: 
     until(lambda: [letter.reason for letter in stage.app.broker.dead("async", limit=5)] == ["failed"])
 
 
+@on_one_broker
 def test_a_coroutine_that_cancels_itself_last_thing_is_done_and_harms_nobody(stage: Stage, tmp_path: Path) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
     stage.enqueue("wait_for_file", "neighbour", str(tmp_path / "over"))
@@ -186,6 +190,7 @@ def test_a_coroutine_that_cancels_itself_last_thing_is_done_and_harms_nobody(sta
     assert "executor died" not in worker.log
 
 
+@on_one_broker
 def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> None:
     stage.worker("-p", "1")
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.crash.conftest import Stage
+from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import job, until
 from tests.support.workers import Worker
 from tests.support.worlds_sqlite import SqliteWorld
@@ -33,6 +33,7 @@ def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
     assert [event.key for event in stage.wait_for("end", 2)] == ["running", "waiting"]
 
 
+@on_one_broker
 def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
     stage.enqueue_gated("running")
@@ -133,6 +134,7 @@ def test_a_burst_ends_when_nothing_is_ready(stage: Stage) -> None:
     assert len(stage.events("end")) == 30
 
 
+@on_one_broker
 def test_coroutines_and_functions_run_side_by_side(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
 
@@ -173,6 +175,7 @@ def context_switches(worker: Worker) -> int:
 
 
 @pytest.mark.parametrize("slots", ["1", "2"], ids=["main thread", "threads"])
+@on_one_broker
 def test_a_tasks_own_processes_end_as_elsewhere(stage: Stage, slots: str) -> None:
     stage.worker("-p", "1", "-c", slots, module="plain_tasks")
 
