@@ -248,6 +248,14 @@ def test_a_retry_says_when(stage: Stage) -> None:
     assert "busy" in (outcome.message.error or "")
 
 
+@pytest.mark.parametrize(("retries", "warnings"), [(0, 1), (2, 0)])
+def test_a_retry_in_a_job_without_retries_names_the_option(stage: Stage, retries, warnings) -> None:
+    outcome = stage.run_task(raising(Retry(delay=1)), attempt=retries + 1, retries=retries)
+
+    assert isinstance(outcome, Dead)
+    assert sum("Set retries= on the task" in line for line in outcome.run.log) == warnings
+
+
 def test_a_retry_counts_as_an_attempt_and_ends_like_one(stage: Stage) -> None:
     outcome = stage.run_task(raising(Retry(delay=1)), attempt=3, retries=2)
 

@@ -55,6 +55,7 @@ _TIMEOUT = 5.0
 _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
 _NO_LIMIT = "Retry(pause_limit=True) paused nothing, because the job has no limit. %s job=%s task=%s"
+_NO_RETRIES = "Retry did not retry the job, because it has retries=0. %s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
@@ -320,6 +321,8 @@ class Call(msgspec.Struct, frozen=True):
         pause = find_pause(error)
         if pause is not None and not ((keys := read_keys(message.headers)) and keys.limit):
             pause, run = None, run and self._warn(_NO_LIMIT, "Give the task a limit=.", run)
+        if isinstance(error, Retry) and not policy.retries and pause is None:  # Django's default
+            run = run and self._warn(_NO_RETRIES, "Set retries= on the task.", run)
         if not isinstance(verdict, Retry):
             return Dead(verdict, text, run=run, pause=0 if pause is None else self._delay_of(pause))
         return RetryIn(self._delay_of(pause or verdict), message.after_failure(text), run, pause is not None)
