@@ -94,9 +94,8 @@ test-failover: system $(VENV)/.installed-dev ## Kill the nodes of a cluster, and
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST) -n 3 $(PROOF) $(ARGS)
 	$(PYTEST) $(CLUSTER) $(ARGS)
-	@: >$(MISSING)
 	$(call on_release,newest,-n 2 -m releases $(RANDOM_KILLS))
-	@sed 's/^/NOT TESTED: /' $(MISSING)
+	@sort -u $(MISSING) | sed 's/^/NOT TESTED: /'
 
 test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)
