@@ -205,14 +205,12 @@ def test_a_job_outlives_the_template_and_runs_again_after_its_executor_is_killed
 def test_the_template_the_executors_and_their_programs_die_with_the_supervisor(stage: Stage):
     worker = stage.worker("--preload", "-p", "1")
     stage.enqueue("spawn", "a")
+    (program,) = stage.wait_for("child", 1)
     (executor,) = worker.executors
-    programs = Path(f"/proc/{executor}/task")
-    until(lambda: any(file.read_text() for file in programs.glob("*/children")))
-    pids = [int(pid) for file in programs.glob("*/children") for pid in file.read_text().split()]
 
     worker.kill()
 
-    until(lambda: not any(map(is_alive, pids)))
+    until(lambda: not is_alive(program.pid))
     assert not is_alive(executor)
 
 
