@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dibs.app import Dibs
     from dibs.brokers.contract import Broker
     from dibs.ledger.snapshot import WorkerInfo
+    from dibs.model.ranges import Range
 
 #: The exit code when the user was asked and said no.
 DECLINED = 3
@@ -69,6 +70,29 @@ def add_terms(parser: argparse.ArgumentParser) -> None:
         metavar="TAG=VALUE",
         help="only jobs with this tag; 'TAG=PREFIX*' matches a prefix",
     )
+
+
+def add_range(parser: argparse.ArgumentParser, default: str) -> None:
+    """Add `--from` and `--to`, which `typed_range` reads. `default` describes the start without `--from`."""
+    parser.add_argument(
+        "--from",
+        dest="start",
+        metavar="TIME",
+        help=f"the start, in your time zone: 02:00, 'yesterday 2am', '2026-12-24 02:00', 3h (default: {default})",
+    )
+    parser.add_argument("--to", dest="end", metavar="TIME", help="the end, written like --from (default: now)")
+
+
+def typed_range(options: argparse.Namespace, default: float | None) -> Range:
+    """Return the range of `--from` and `--to`. Without `--from` it is `default` seconds long; None is unlimited.
+
+    Raises:
+        BadOption: a time is invalid or ambiguous, or the range is empty.
+    """
+    from dibs.model.message import now_ms  # noqa: PLC0415
+    from dibs.model.ranges import read_range  # noqa: PLC0415
+
+    return read_range(options.start, options.end, now=now_ms(), default=default)
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
