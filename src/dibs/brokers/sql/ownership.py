@@ -27,6 +27,7 @@ WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' IN (SELECT value FR
 """
 # Served by the primary key.
 _IS_CLAIMED = "SELECT 1 FROM dibs_owners WHERE queue = ? AND namespace = ?"
+_OWNER = "SELECT (SELECT min(namespace) FROM dibs_owners WHERE queue = name) FROM dibs_queues WHERE name = ?"
 CLAIM = "INSERT INTO dibs_owners (queue, namespace) VALUES (?, ?) ON CONFLICT DO NOTHING"
 
 
@@ -42,6 +43,21 @@ class Ownership:
     def __init__(self, prefix: str, own_queues: Collection[str] | None) -> None:
         self.prefix = prefix
         self._own_queues = None if own_queues is None else set(own_queues)
+
+    @property
+    def has_app(self) -> bool:
+        """False for a command without an app, which sees the queues of every namespace."""
+        return self._own_queues is not None
+
+    def prefix_of(self, connection: Connection, names: Collection[str]) -> str:
+        """Return the app's prefix. Without an app, return that of these queues if they all have the same one."""
+        if self.has_app or self.prefix:
+            return self.prefix
+        found: set[str] = set()
+        for name in names:
+            row = connection.execute(_OWNER, (name,)).fetchone() if name.isprintable() else None
+            found.add("" if row is None else name[: name.find(".") + 1] if row[0] is None else row[0])
+        return found.pop() if len(found) == 1 else ""
 
     def add(self, queues: Collection[str]) -> None:
         """Count these queues as the app's in this process, even before their claims are stored."""

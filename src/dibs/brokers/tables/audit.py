@@ -1,0 +1,56 @@
+"""Stores and reads the audit, in the SQL broker's database or in the index of RabbitMQ's ledger.
+
+Begins and ends no transaction. Each write prunes, so the table is bounded without a worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import msgspec
+
+from dibs.brokers.tables.connection import Connection
+from dibs.ledger.audit import KEEP, MOST_RECORDS, AuditRecord
+from dibs.model.message import now_ms
+
+# All are served by the primary key. A record may arrive twice on RabbitMQ.
+_INSERT = "INSERT INTO dibs_audit (namespace, acted, id, record) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
+_PRUNE_OLD = "DELETE FROM dibs_audit WHERE namespace = ? AND acted < ?"
+_PRUNE_SURPLUS = """
+DELETE FROM dibs_audit WHERE namespace = :namespace AND (acted, id) <= (
+    SELECT acted, id FROM dibs_audit WHERE namespace = :namespace ORDER BY acted DESC, id DESC LIMIT 1 OFFSET :most)
+"""
+_READ = """
+SELECT '', record FROM dibs_audit WHERE namespace = ? AND acted >= ? AND acted < ?
+ORDER BY acted DESC, id DESC LIMIT ?
+"""
+# Served by dibs_audit_in_order.
+_READ_ALL = """
+SELECT namespace, record FROM dibs_audit WHERE acted >= ? AND acted < ? ORDER BY acted DESC, id DESC LIMIT ?
+"""
+#: Later than every record.
+_END = 2**62
+
+_DECODER = msgspec.json.Decoder(AuditRecord)
+
+
+def store(connection: Connection, records: Iterable[AuditRecord], *, prefix: str = "") -> None:
+    """Store records, and delete those that are too old or too many. `prefix`: the namespace with its dot, or ""."""
+    rows = [(prefix, each.at, each.id, msgspec.json.encode(each).decode()) for each in records if 0 < each.at < _END]
+    connection.executemany(_INSERT, rows)
+    connection.execute(_PRUNE_OLD, (prefix, now_ms() - KEEP))
+    connection.execute(_PRUNE_SURPLUS, {"namespace": prefix, "most": MOST_RECORDS})
+
+
+def read(
+    connection: Connection, since: int, until: int | None, *, limit: int, prefix: str | None = ""
+) -> list[AuditRecord]:
+    """Return records, newest first. See `Ledger.audit`. A `prefix` of None selects every namespace."""
+    bounds = max(since, now_ms() - KEEP), _END if until is None else until, min(limit, _END)
+    rows = connection.execute(_READ_ALL, bounds) if prefix is None else connection.execute(_READ, (prefix, *bounds))
+    found: list[AuditRecord] = []
+    for namespace, text in rows.fetchall():
+        with suppress(msgspec.DecodeError):  # no content of a row makes a read fail
+            found.append(msgspec.structs.replace(_DECODER.decode(text), namespace=namespace.removesuffix(".")))
+    return found

@@ -1,0 +1,172 @@
+"""Records the actions of operators. A tool says who acts, and the code that acts says what it did:
+
+    with acting("dashboard", user="ada", origin="10.0.0.7"):
+        record(broker, "replay", [queue], count=12, details=describe_filters(filters))
+
+Outside `acting`, the actor is the program that called `app.control`. A record that cannot be stored is a warning.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from dibs.errors import DibsError
+from dibs.ledger.audit import AuditRecord
+from dibs.model.message import now_ms
+from dibs.system.identity import host_name
+from dibs.text import notices
+
+if TYPE_CHECKING:
+    from dibs.brokers.contract import Broker, CancelAnswer
+
+Source = Literal["cli", "top", "dashboard", "code"]
+
+#: The most targets of a record, and the most characters of each of its texts.
+_MOST_TARGETS, _LONGEST_TEXT = 20, 300
+
+
+class _Actor(NamedTuple):
+    source: Source
+    user: str | None
+    origin: str | None
+    #: The records so far, by action.
+    records: dict[str, tuple[Broker, AuditRecord]]
+
+
+_ACTOR: ContextVar[_Actor | None] = ContextVar("dibs_actor", default=None)
+
+
+@contextmanager
+def acting(source: Source, *, user: str | None = None, origin: str | None = None) -> Iterator[None]:
+    """Attribute the actions of this block to an operator. Calls of one kind become one record, stored at the end.
+
+    The end of the block waits for the broker, so it must not run on an event loop.
+
+    Args:
+        source: the tool.
+        user, origin: for the dashboard, the name that a login proved and the client's address. Any other tool acts
+            as this process's user, on this machine.
+    """
+    actor = _Actor(source, user, origin, {})
+    token = _ACTOR.set(actor)
+    try:
+        yield
+    finally:
+        _ACTOR.reset(token)
+        for broker, made in actor.records.values():
+            store(broker, made)
+
+
+def is_operator() -> bool:
+    """Tell whether an operator's tool is acting, and not the application."""
+    return _ACTOR.get() is not None
+
+
+def record(
+    broker: Broker, action: str, targets: Iterable[str] = (), *, count: int | None = None, details: str = ""
+) -> None:
+    """Record an action that has succeeded. One with a `count` of 0 changed nothing, and is left out.
+
+    Args:
+        broker: on which it was done.
+        action: a verb such as "retry" or "pause-task".
+        targets: the names of queues, tasks, limits or schedules, or the ids of jobs.
+        count: the number of jobs, if the action has one.
+        details: the filters or new values. Never arguments or the values of tags.
+    """
+    if count == 0:
+        return
+    actor = _ACTOR.get()
+    made = _make(actor or _Actor("code", None, None, {}), action, targets, count, details)
+    if actor is None:
+        store(broker, made)
+    else:
+        earlier = actor.records.get(action)
+        actor.records[action] = broker, made if earlier is None else _merge(earlier[1], made)
+
+
+def counted(broker: Broker, action: str, targets: Iterable[str], act: Callable[[], int], *, details: str = "") -> int:
+    """Call `act`, and record and return its count. It works in batches, so Ctrl-C leaves a record too."""
+    try:
+        count = act()
+    except KeyboardInterrupt:
+        record(broker, action, targets, details=f"{details}, interrupted".removeprefix(", "))
+        raise
+    record(broker, action, targets, count=count, details=details)
+    return count
+
+
+def cancel(broker: Broker, ids: Collection[str]) -> dict[str, CancelAnswer]:
+    """Call `Broker.cancel` for an operator, and record it."""
+    answers = broker.cancel(ids)
+    reached = [job_id for job_id, answer in answers.items() if answer in {"cancelled", "requested"}]
+    record(broker, "cancel", reached, count=len(reached))
+    return answers
+
+
+def describe_filters(filters: Mapping[str, Any], ids: Collection[str] | None = None) -> str:
+    """Return the details for an action on selected jobs. The queue is a target, and tags' values may be personal."""
+    parts = [
+        f"tag {', '.join(value)}" if name == "tags" else f"{name.replace('_', ' ')} {value}"
+        for name, value in filters.items()
+        if value is not None and name not in {"queue", "status"}
+    ]
+    if ids is not None and len(ids) == 1:
+        parts.append(f"job {next(iter(ids))}")
+    return ", ".join(parts)
+
+
+def store(broker: Broker, made: AuditRecord) -> None:
+    """Store a record, or log a warning."""
+    try:
+        broker.record_action(made)
+    except DibsError as error:
+        notices.log(f"The action ({made.action}) was carried out, but may be missing from the audit. {error}")
+
+
+def _make(actor: _Actor, action: str, targets: Iterable[str], count: int | None, details: str) -> AuditRecord:
+    is_remote = actor.source == "dashboard"
+    user, origin = (actor.user, actor.origin) if is_remote else (_process_user(), host_name())
+    return AuditRecord(
+        at=now_ms(),
+        action=action,
+        targets=tuple(map(_storable, islice(targets, _MOST_TARGETS))),
+        details=_storable(details),
+        count=count,
+        user=_storable(user) if user else None,
+        is_verified=is_remote and bool(user),
+        source=actor.source,
+        origin=_storable(origin) if origin else None,
+        id=f"{time.time_ns():016x}{os.urandom(4).hex()}",  # orders the records of one ms
+    )
+
+
+def _merge(first: AuditRecord, second: AuditRecord) -> AuditRecord:
+    known = first.details.split("; ")
+    return replace(
+        first,
+        targets=tuple(dict.fromkeys(first.targets + second.targets))[:_MOST_TARGETS],
+        details=_storable("; ".join(filter(None, dict.fromkeys([*known, second.details])))),
+        count=None if first.count is None or second.count is None else first.count + second.count,
+    )
+
+
+def _process_user() -> str | None:
+    try:
+        return os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError, ImportError):  # a container may run under a number without a name
+        return None
+
+
+def _storable(text: str) -> str:
+    text = text if len(text) <= _LONGEST_TEXT else text[: _LONGEST_TEXT - 1] + "…"
+    return text.encode("utf-8", "backslashreplace").decode()
