@@ -187,13 +187,14 @@ class DeadLetter(msgspec.Struct, frozen=True, kw_only=True):
         return to_datetime(self.died)
 
 
-#: A dead letter's task, reason, error and time of death. A plain tuple, because a summary reads very many.
+#: A dead letter's task, reason, error and time of death. The error of a private job is "". A plain tuple, because a
+#: summary reads very many.
 Cause = tuple[str | None, str, str, int | None]
 
 
 def cause_of(letter: DeadLetter) -> Cause:
     """Return the fields of a letter that a summary needs."""
-    return letter.message.task, letter.reason, letter.error, letter.died
+    return letter.message.task, letter.reason, "" if letter.message.is_private else letter.error, letter.died
 
 
 def clip_error(text: str) -> str:

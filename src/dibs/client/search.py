@@ -41,6 +41,7 @@ class JobFilters(TypedDict, total=False):
     tags: Mapping[str, Any] | None
     since: Moment | None
     reason: str | None
+    error: str | None
 
 
 class DeadFilters(TypedDict, total=False):
@@ -52,6 +53,7 @@ class DeadFilters(TypedDict, total=False):
     tags: Mapping[str, Any]
     since: Moment
     reason: str
+    error: str
     older: Moment
     newer: Moment
 
@@ -64,6 +66,7 @@ def select_jobs(filters: JobFilters) -> JobSelection:
         queue=filters.get("queue"),
         task=filters.get("task"),
         reason=filters.get("reason"),
+        error=check_group(filters.get("error")),
         since=_time("since", filters.get("since")),
         tags=_tags(filters.get("tags")),
     )
@@ -82,6 +85,7 @@ def select_dead(ids: Collection[str | Iterable[str]], filters: DeadFilters) -> S
         ids=_ids(ids) if ids else None,
         task=filters.get("task"),
         reason=filters.get("reason"),
+        error=check_group(filters.get("error")),
         died_before=_time("older", filters.get("older")),
         died_since=max(starts, default=None),
         tags=_tags(filters.get("tags")),
@@ -130,6 +134,20 @@ def check_text(name: str, value: object) -> str:
     except UnicodeEncodeError:
         raise BadOption(f"{name}={value!r:.80}: is not valid Unicode.") from None
     return value
+
+
+def check_group(value: object) -> str | None:
+    """Return the id of a group of errors, or raise `BadOption`. None stays None."""
+    if value is None:
+        return None
+    from dibs.model.error_groups import ID_LENGTH  # noqa: PLC0415 -- keeps `import dibs` light
+
+    if isinstance(value, str) and len(value) == ID_LENGTH and not value.lower().strip("0123456789abcdef"):
+        return value.lower()
+    raise BadOption(
+        f"{value!r:.80} is not the id of a group of errors. An id has {ID_LENGTH} hexadecimal digits, and is shown "
+        "by `dibs errors` and `app.control.errors()`."
+    )
 
 
 def _check(filters: Mapping[str, object], known: Collection[str]) -> None:

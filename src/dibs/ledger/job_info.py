@@ -162,6 +162,16 @@ class JobInfo(msgspec.Struct, frozen=True, kw_only=True):
         """The full path of the exception's class, such as `shop.errors.OutOfStock`. None without an exception."""
         return raised.error_class(self.error)
 
+    @property
+    def error_group(self) -> str | None:
+        """The id of the group of its last failure. None unless it is a dead letter, or has failed and not ended."""
+        from dibs.model.error_groups import kind_of  # noqa: PLC0415 -- keeps `import dibs` light
+
+        if self.status == "dead":
+            return None if self.reason == "dependency" else kind_of(self.task, self.reason or "", self.error).id
+        has_failed = self.attempt > 1 or self.crashes > 0
+        return kind_of(self.task, None, self.error).id if has_failed and self.status not in ENDED else None
+
 
 class Ending(msgspec.Struct, frozen=True, kw_only=True):
     """How a job ended, as reported to the callers that wait for it."""
@@ -182,6 +192,8 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     task: str | None = None
     #: Matches dead jobs only.
     reason: str | None = None
+    #: See `JobInfo.error_group`.
+    error: str | None = None
     #: Enqueued, started or ended at this time or later.
     since: int | None = None
     tags: tuple[TagFilter, ...] = ()

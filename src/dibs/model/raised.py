@@ -1,4 +1,4 @@
-"""Reads an exception's class and message from the stored text of an error.
+"""Reads an exception's class, message and frames from the stored text of an error.
 
 The text comes from `traceback.format_exception`, with chained exceptions, groups and messages of several lines, and
 `clip_error` may have cut its middle. If the traceback does not show the class path, a last line adds it.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import builtins
 import re
+from typing import NamedTuple
 
 _HEADER = "Traceback (most recent call last):"
 _GROUP_HEADER = "  + Exception Group Traceback (most recent call last):"
@@ -22,6 +23,19 @@ _RAISED = re.compile(r"([^\W\d][\w.<>]*)(?:: (.*)|:?)", re.DOTALL)
 #: Begins the line that names the class.
 CLASS_LINE = "\nException class: "
 _NAMED_CLASS = re.compile(f"{CLASS_LINE}(.+)")
+#: A frame of a traceback, with the first line of its source if that is shown.
+_FRAME = re.compile(r'^  File "(.*)", line -?\w+, in (.*)(?:\n    (.*))?', re.MULTILINE)
+#: The start of a line that names an exception, up to its message.
+_NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
+
+
+class Frame(NamedTuple):
+    """A frame of a traceback."""
+
+    file: str
+    function: str
+    #: The text of the line; "" if the source was not available.
+    line: str
 
 
 def raised_in(text: str) -> tuple[str, str]:
@@ -49,14 +63,33 @@ def gist(text: str) -> str:
     return text.strip().rpartition("\n")[2]
 
 
+def frames_in(text: str) -> list[Frame]:
+    """Return the frames of the last exception that has any, outermost first. Those in a cut are missing."""
+    for part in reversed(_CHAIN.split(text)):
+        stack, _ = _split(part)
+        if frames := _FRAME.findall("\n".join(stack)):
+            return [Frame(file, function, line.strip()) for file, function, line in frames]
+    return []
+
+
+def without_message(text: str) -> str:
+    """Cut the last message off a traceback, if that changes neither its class nor its frames.
+
+    Most tracebacks of a task differ only there, and parsing each one is slow.
+    """
+    last_frame = text.rfind('  File "')
+    found = _NAME_LINE.search(text, last_frame + 1)
+    if found is None or last_frame < 0:
+        return text
+    message = text[found.end() :]
+    return text if "\n\n" in message or CLASS_LINE in message else text[: found.end()]  # a chain may go on
+
+
 def _read(text: str) -> tuple[str, str]:
     path = ""
     if named := _NAMED_CLASS.match(text, max(0, text.rfind(CLASS_LINE))):
         path, text = named[1], text[: named.start()] + text[named.end() :]
-    last = _CHAIN.split(text)[-1]
-    if last.startswith(_GROUP_HEADER):
-        last = _without_margin(last)
-    found = _RAISED.fullmatch(_below_stack(last.strip("\n").split("\n")))
+    found = _RAISED.fullmatch(_split(_CHAIN.split(text)[-1])[1])
     if found is None:
         return path, text
     return path or found[1], (found[2] or "").rstrip("\n")
@@ -70,12 +103,16 @@ def _without_margin(text: str) -> str:
     return "\n".join([_HEADER, *own[:nested]])
 
 
-def _below_stack(lines: list[str]) -> str:
-    """Return the lines below the frames: the exception and its message."""
-    if lines[0] != _HEADER:
-        return "\n".join(lines)
-    at = 1
-    while at < len(lines) and (lines[at].startswith(" ") or _CUT.fullmatch(lines[at])):
-        # The line after a cut is incomplete.
-        at += 2 if _CUT.fullmatch(lines[at]) else 1
-    return "\n".join(lines[at:])
+def _split(text: str) -> tuple[list[str], str]:
+    """Return the complete lines of one exception's frames, and the text below them: its class and message."""
+    lines = (_without_margin(text) if text.startswith(_GROUP_HEADER) else text).strip("\n").split("\n")
+    stack: list[str] = []
+    at = int(lines[0] == _HEADER)
+    while 0 < at < len(lines) and (lines[at].startswith(" ") or _CUT.fullmatch(lines[at])):
+        if lines[at].startswith(" "):
+            stack.append(lines[at])
+            at += 1
+        else:  # the lines on both sides of a cut are incomplete
+            stack[-1:] = [""]
+            at += 2
+    return stack, "\n".join(lines[at:])

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from dibs.model.message import Message
-from dibs.outcome import DeadLetter
+from dibs.outcome import DeadLetter, cause_of
 
 
 class TagFilter(msgspec.Struct, frozen=True):
@@ -57,6 +57,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     #: In ms since 1970, inclusive.
     died_since: int | None = None
     tags: tuple[TagFilter, ...] = ()
+    #: The id of a group of errors.
+    error: str | None = None
 
     def fits(self, letter: DeadLetter) -> bool:
         """Tell whether this letter is selected."""
@@ -67,7 +69,15 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
             and (self.died_before is None or (letter.died is not None and letter.died < self.died_before))
             and (self.died_since is None or (letter.died is not None and letter.died >= self.died_since))
             and (not self.tags or match_all(self.tags, letter.tags))
+            and (self.error is None or is_in_group(self.error, *cause_of(letter)[:3]))
         )
+
+
+def is_in_group(group: str, task: str | None, reason: str | None, error: str | None) -> bool:
+    """Tell whether a failure belongs to the group with this id. See `kind_of` for the other arguments."""
+    from dibs.model.error_groups import kind_of  # noqa: PLC0415 -- keeps `import dibs` light
+
+    return kind_of(task, reason, error).id == group
 
 
 EVERY = Selection()

@@ -42,8 +42,9 @@ _RANGE = """
 FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
 AND +seq <= :last ORDER BY ended, seq LIMIT :limit
 """
+_ERROR = "CASE WHEN private = 0 THEN coalesce(death_error, '') ELSE '' END"
 WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
-CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), coalesce(death_error, '') {_RANGE}"
+CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), {_ERROR} {_RANGE}"
 # Served by the index of the ids; the expressions rule out a scan of all dead letters.
 NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs

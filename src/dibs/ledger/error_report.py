@@ -1,0 +1,69 @@
+"""The answer to "what is failing?": groups of errors in a range of time. Times are ms since 1970."""
+
+from __future__ import annotations
+
+import msgspec
+
+#: A group began with a release if it was first seen at most this many ms after it.
+_WITH_RELEASE = 10 * 60_000
+
+
+class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
+    """The failures of one task with the same exception class at the same line of the application.
+
+    Failures without a traceback, and those of private jobs, are grouped by task and reason.
+    """
+
+    #: The value for the filter `error=`. It is the same on every machine and broker.
+    id: str
+    #: None for plain messages.
+    task: str | None
+    #: As in `DeadJob.reason`. A run that is retried has "failed" or "crashed".
+    reason: str
+    #: The exception's class, without its module.
+    exception: str | None = None
+    #: The innermost frame of the application's code. `line` is its text.
+    file: str | None = None
+    function: str | None = None
+    line: str | None = None
+    #: A recent example: the start of its error (None for a private job), and its job's id.
+    message: str | None = None
+    job: str
+    #: The jobs that died in the range, and the failed runs in it that were retried.
+    dead: int = 0
+    retried: int = 0
+    #: The sum of both for equal parts of the range, oldest first. See `ErrorReport.step`.
+    counts: list[int] = []
+    #: The dead letters that exist now, of any time.
+    letters: int = 0
+    #: The first and the last failure in the range.
+    first: int
+    last: int
+    #: The first known failure, which may be before the range.
+    began: int
+    #: The newest `DIBS_RELEASE` at that time, and when a worker first reported it.
+    release: str | None = None
+    released: int | None = None
+
+    @property
+    def began_with_release(self) -> bool:
+        """Whether the first failure came within ten minutes after `release`."""
+        return self.released is not None and self.began - self.released <= _WITH_RELEASE
+
+
+class ErrorReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of `Control.errors`."""
+
+    #: The group with the most failures comes first.
+    groups: list[ErrorGroup]
+    #: The range that was read: the requested one, widened to whole minutes or hours.
+    start: int
+    end: int
+    #: The ms that each number of `ErrorGroup.counts` covers.
+    step: int
+    #: The number of groups beyond the limit.
+    left_out: int = 0
+    #: The failures that were counted without a group, because there were too many groups.
+    ungrouped: int = 0
+    #: The dead letters whose groups have no failure in the range.
+    other_letters: int = 0
