@@ -1,0 +1,16 @@
+"""PostgreSQL's versions of the statements that count new jobs. They start at `dibs_calls`, which has the times."""
+
+from __future__ import annotations
+
+from dibs.brokers.tables import arrivals
+
+# Served by the primary keys. OFFSET keeps the planner from reading all jobs for a join.
+_NEWEST = """
+FROM (SELECT seq, enqueued FROM dibs_calls ORDER BY seq DESC LIMIT :newest) AS newest,
+     LATERAL (SELECT queue, due FROM dibs_jobs AS job WHERE job.seq = newest.seq OFFSET 0) AS its
+"""
+
+REPLACED = {
+    arrivals.COUNTS: arrivals.COUNTS.replace(arrivals.NEWEST, _NEWEST),
+    arrivals.LAST_UNREAD: arrivals.LAST_UNREAD.replace("dibs_jobs", "dibs_calls"),
+}

@@ -1,0 +1,62 @@
+"""Asks the worker of a running job for the job's stack, and waits for it in that worker's status."""
+
+from __future__ import annotations
+
+import time
+
+from msgspec.structs import replace
+
+from dibs.brokers.contract import Broker
+from dibs.ledger.job_info import JobInfo
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.ledger.stack import JobStack
+
+#: Seconds between two readings of the workers' statuses.
+_PAUSE = 0.1
+#: The versions whose workers ignore the request.
+_TOO_OLD = ("0.1.", "0.2.")
+
+
+def read_stack(broker: Broker, job: JobInfo, timeout: float) -> JobStack:
+    """Return a job's stack, or why there is none. Waits at most `timeout` seconds for its worker."""
+    unknown = JobStack(id=job.id, task=job.task)
+    if job.is_private:
+        return replace(unknown, note="The job is private, so its stack is not shown.")
+    if job.status != "running" and not (job.status == "ready" and _may_be_unlisted(broker, job)):
+        return replace(unknown, note=f"The job is not running: it is {job.status}.")
+    unknown = replace(unknown, worker=job.worker, started=job.started)
+    workers = broker.ledger.workers()
+    for worker in workers:
+        if worker.worker == job.worker and worker.version.startswith(_TOO_OLD):
+            note = f"Its worker runs dibs {worker.version}, which cannot report stacks. Upgrade the worker."
+            return replace(unknown, note=note)
+    earlier = _answers(workers, job.id)
+    broker.ledger.ask_for_stack(job.id)
+    deadline = time.monotonic() + timeout
+    while time.monotonic() < deadline:
+        time.sleep(_PAUSE)
+        for answer in _answers(broker.ledger.workers(), job.id):
+            if answer not in earlier:
+                return answer
+        if job.status == "running" and (now := broker.ledger.find([job.id]).get(job.id)) is not None:
+            if now.status != "running":
+                return replace(unknown, note=f"The job is no longer running: it is {now.status}.")
+        elif job.status == "running":
+            return replace(unknown, note="The job has ended.")
+    if job.status != "running":
+        return replace(unknown, note="No worker reports that it runs the job.")
+    return replace(unknown, note=f"Its worker did not answer within {timeout:g} s. It may be frozen or cut off.")
+
+
+def _may_be_unlisted(broker: Broker, job: JobInfo) -> bool:
+    """Tell whether a job that seems ready may be running: RabbitMQ knows only the jobs that the workers list."""
+    return not broker.capabilities.is_ledger_exact and any(
+        executor.held > len(executor.running)
+        for worker in broker.ledger.workers()
+        if job.queue in worker.queues
+        for executor in worker.executors
+    )
+
+
+def _answers(workers: list[WorkerInfo], job_id: str) -> list[JobStack]:
+    return [stack for worker in workers for stack in worker._stacks or () if stack.id == job_id]  # noqa: SLF001

@@ -1,0 +1,33 @@
+"""When a queue will be empty, and the count of new jobs from which that is computed. Times are ms since 1970."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+
+class Forecast(msgspec.Struct, frozen=True, kw_only=True):
+    """What happens to a queue's ready jobs if its current rates continue."""
+
+    queue: str
+    #: With measured rates: "shrinks", "grows" or "steady". Without: "empty", "paused", "no-worker" or "unknown".
+    trend: Literal["shrinks", "grows", "steady", "empty", "paused", "no-worker", "unknown"]
+    #: The answer in words, such as "empty in 14 min". "" for an empty queue.
+    text: str
+    #: Seconds until no job is ready. None unless the queue shrinks.
+    empty_in: float | None = None
+    #: Jobs per second that are enqueued, and that end as done, dead or cancelled. None if they were not measured.
+    arriving: float | None = None
+    ending: float | None = None
+    #: The additional slots that would stop the growth. None unless the queue grows and its workers are busy.
+    more_slots: int | None = None
+
+
+class Arrivals(msgspec.Struct, frozen=True):
+    """The numbers of recently enqueued jobs."""
+
+    #: By queue, then by the first ms of a second.
+    counts: dict[str, dict[int, int]]
+    #: From this time on, `counts` is complete.
+    whole_since: int

@@ -1,0 +1,40 @@
+"""The Python stack of a running job. It has no local variables."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class StackFrame(msgspec.Struct, frozen=True):
+    """One call on a stack."""
+
+    file: str
+    #: The number of the line; 0 if it is unknown.
+    line: int
+    function: str
+    #: The line's source code, as it is now on the worker's disk. "" if it cannot be read.
+    code: str = ""
+
+
+class JobStack(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a job stands, or why that is unknown."""
+
+    id: str
+    task: str | None = None
+    #: `host:pid` of the worker.
+    worker: str | None = None
+    #: When the run began, and when the stack was taken, in ms since 1970.
+    started: int | None = None
+    at: int | None = None
+    #: The outermost call first. Empty if there is no stack.
+    frames: list[StackFrame] = []
+    #: Why there is no stack, or what is special about it. Otherwise "".
+    note: str = ""
+
+
+def format_frames(frames: list[StackFrame]) -> str:
+    """Return frames as the lines of a traceback."""
+    return "\n".join(
+        f'  File "{frame.file}", line {frame.line}, in {frame.function}' + f"\n    {frame.code}" * bool(frame.code)
+        for frame in frames
+    )
