@@ -466,8 +466,8 @@ class Dibs:
             after: `next` of the previous page, with the same filters.
             timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
             filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `tags` (a dict;
-                a value that ends in `*` is a prefix) and `since` (enqueued, started or ended since an aware datetime,
-                or within an age as seconds or a timedelta).
+                a value that ends in `*` is a prefix), and `since` and `until` (enqueued, started or ended between
+                them; each is an aware datetime, or an age as seconds or a timedelta).
 
         Raises:
             BadOption: a filter, the limit or the cursor is invalid.

@@ -40,6 +40,7 @@ class JobFilters(TypedDict, total=False):
     task: str | None
     tags: Mapping[str, Any] | None
     since: Moment | None
+    until: Moment | None
     reason: str | None
     error: str | None
 
@@ -68,6 +69,7 @@ def select_jobs(filters: JobFilters) -> JobSelection:
         reason=filters.get("reason"),
         error=check_group(filters.get("error")),
         since=_time("since", filters.get("since")),
+        until=_time("until", filters.get("until")),
         tags=_tags(filters.get("tags")),
     )
 
@@ -113,6 +115,17 @@ def find_jobs(
         is_late = page.is_cut and timeout is not None and time.monotonic() - start >= timeout
         if after is None or len(found) == limit or is_late:
             return msgspec.structs.replace(page, jobs=found)
+
+
+def select_range(since: Moment | None, until: Moment | None, default: float) -> tuple[int, int]:
+    """Return `since=` and `until=` in ms, or raise `BadOption`. The defaults are `default` seconds, up to now."""
+    start, end = _time("since", since), _time("until", until)
+    end = now_ms() + 1 if end is None else end
+    if start is not None and start > end:
+        raise BadOption(
+            f"since={since!r:.80} is later than " + ("now." if until is None else f"until={until!r:.80}.")
+        )
+    return end - int(default * 1000) if start is None else start, end
 
 
 def check_limit(limit: object) -> int:

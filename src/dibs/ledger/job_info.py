@@ -196,6 +196,8 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     #: Enqueued, started or ended at this time or later.
     since: int | None = None
+    #: And before this time.
+    until: int | None = None
     tags: tuple[TagFilter, ...] = ()
     ids: frozenset[str] | None = None
 

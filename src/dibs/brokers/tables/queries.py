@@ -125,7 +125,8 @@ FITS = f"""
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
-AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) >= :since OR started >= :since OR ended >= :since)
+AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) BETWEEN :since AND :last
+     OR started BETWEEN :since AND :last OR ended BETWEEN :since AND :last)
 """
 # In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
 # clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
@@ -261,7 +262,8 @@ def jobs(
         **scope(prefix, hidden),
         "task": selection.task,
         "reason": selection.reason,
-        "since": selection.since,
+        "since": selection.since if selection.until is None else selection.since or 0,
+        "last": _END if selection.until is None else selection.until - 1,
         "now": now,
         "before": _END if after is None else read_cursor(after),
     }
