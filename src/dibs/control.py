@@ -5,17 +5,20 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from typing import Literal, ParamSpec, Protocol, TypeVar, Unpack
+from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, Unpack
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
-from dibs.client.search import DeadFilters, check_limit, check_text, select_dead
+from dibs.client.search import DeadFilters, Moment, check_limit, check_text, select_dead
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name, is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
+
+if TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -108,20 +111,22 @@ class Control:
             UnknownQueue: `queue` does not exist.
         """
         selection = _select_strictly(ids, filters, is_all=all)
-        return sum(self._in_each(filters.get("queue"), lambda name: self._app.broker.replay(name, selection)))
+        return self._change_dead("replay", selection, filters, lambda name: self._app.broker.replay(name, selection))
 
     def drop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Delete dead letters permanently, and return their number. Arguments and errors are those of `replay`."""
         selection = _select_strictly(ids, filters, is_all=all)
-        return sum(self._in_each(filters.get("queue"), lambda name: self._app.broker.drop(name, selection)))
+        return self._change_dead("drop", selection, filters, lambda name: self._app.broker.drop(name, selection))
 
     def pause(self, queue: str) -> None:
         """Stop all workers from starting jobs of this queue. Running jobs finish. The pause survives restarts."""
         self._app.broker.pause(check_queue_name(queue))
+        self._record("pause", queue)
 
     def resume(self, queue: str) -> None:
         """End the pause of this queue, if it is paused."""
         self._app.broker.resume(check_queue_name(queue))
+        self._record("resume", queue)
 
     def purge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Delete the ready or the delayed jobs of a queue, and return their number.
@@ -130,9 +135,25 @@ class Control:
             UnknownQueue: the queue does not exist.
             UsageError: the state is invalid, or it is "delayed" on RabbitMQ.
         """
+        from dibs.client.audit import counted  # noqa: PLC0415 -- keeps `import dibs` light
+
         if check_text("state", state) not in {"ready", "delayed"}:
             raise BadOption(f'state={state!r}: must be "ready" or "delayed". To delete dead letters, use drop().')
-        return self._app.broker.purge(check_text("queue", queue), state=state)
+        broker, queue = self._app.broker, check_text("queue", queue)
+        return counted(broker, "purge", [queue], lambda: broker.purge(queue, state=state), details=state)
+
+    def audit(
+        self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50
+    ) -> list[AuditRecord]:
+        """Return the actions of operators and of `app.control` in the last 30 days, newest first.
+
+        Args:
+            since, until: an aware datetime, or an age as seconds or a timedelta.
+            limit: the most records to return.
+        """
+        from dibs.client.audit import read_audit  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return read_audit(None if self._is_empty() else self._app.broker.ledger, since, until, limit)
 
     async def aqueues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Call `queues` without blocking the event loop."""
@@ -171,6 +192,32 @@ class Control:
     async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Call `purge` without blocking the event loop."""
         return await self._in_thread(self.purge, queue, state)
+
+    async def aaudit(
+        self, *, since: Moment | None = None, until: Moment | None = None, limit: int = 50
+    ) -> list[AuditRecord]:
+        """Call `audit` without blocking the event loop."""
+        return await in_thread(self.audit, since=since, until=until, limit=limit)
+
+    def _record(self, action: str, target: str) -> None:
+        from dibs.client.audit import record  # noqa: PLC0415 -- keeps `import dibs` light
+
+        record(self._app.broker, action, [target])
+
+    def _change_dead(
+        self, action: str, selection: Selection, filters: DeadFilters, change: Callable[[str], int], note: str = ""
+    ) -> int:
+        """Call `change` for each selected queue, and return the sum. The audit gets one record, with the `note`."""
+        from dibs.client import audit  # noqa: PLC0415 -- keeps `import dibs` light
+
+        broker = self._app.broker
+        details = ", ".join(filter(None, [audit.describe_filters(filters, selection.ids), note]))
+
+        def change_one(name: str) -> int:
+            return audit.counted(broker, action, [name], lambda: change(name), details=details)
+
+        with audit.as_one_action():
+            return sum(self._in_each(filters.get("queue"), change_one))
 
     def _is_empty(self) -> bool:
         return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface

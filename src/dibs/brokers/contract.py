@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from dibs.brokers.flows.contract import Flows
     from dibs.brokers.gate import Gate
     from dibs.brokers.schedules import Scheduler, ScheduleStore
+    from dibs.ledger.audit import AuditRecord
     from dibs.model.facts import Facts
     from dibs.schedules.members import Member
 
@@ -321,6 +322,10 @@ class Broker(Protocol):
         later with the same id is not affected. A pending or stalled job is cancelled together with every unfinished
         job that it waits for.
         """
+        ...
+
+    def record_action(self, record: AuditRecord) -> None:
+        """Store a record for `Ledger.audit`. Without a ledger, do nothing."""
         ...
 
     @property

@@ -117,6 +117,7 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     import logging  # noqa: PLC0415
 
     from dibs.app import Dibs  # noqa: PLC0415
+    from dibs.client.audit import acting  # noqa: PLC0415
     from dibs.worker.loading import load_app  # noqa: PLC0415
 
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # what is wrong in the end is raised
@@ -131,7 +132,8 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
         require_shared(app.url)
         if has_padding(options):
             remove_padding(options, app.broker, creates=enqueues)
-        yield app
+        with acting("cli"):
+            yield app
     finally:
         logging.getLogger("dibs.producer").removeHandler(warnings)
         app.close()

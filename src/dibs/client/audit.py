@@ -12,21 +12,23 @@ import getpass
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 
+from dibs.client.search import Moment, check_limit, select_range
 from dibs.errors import DibsError
-from dibs.ledger.audit import AuditRecord
+from dibs.ledger.audit import KEEP, AuditRecord
 from dibs.model.message import now_ms
 from dibs.system.identity import host_name
 from dibs.text import notices
 
 if TYPE_CHECKING:
     from dibs.brokers.contract import Broker, CancelAnswer
+    from dibs.ledger.ledger import Ledger
 
 Source = Literal["cli", "top", "dashboard", "code"]
 
@@ -66,9 +68,14 @@ def acting(source: Source, *, user: str | None = None, origin: str | None = None
             store(broker, made)
 
 
+def as_one_action() -> AbstractContextManager[None]:
+    """Merge the records of a block as `acting` does, without changing the actor."""
+    return acting("code") if _ACTOR.get() is None else nullcontext()
+
+
 def is_operator() -> bool:
     """Tell whether an operator's tool is acting, and not the application."""
-    return _ACTOR.get() is not None
+    return (actor := _ACTOR.get()) is not None and actor.source != "code"
 
 
 def record(
@@ -120,7 +127,7 @@ def describe_filters(filters: Mapping[str, Any], ids: Collection[str] | None = N
         for name, value in filters.items()
         if value is not None and name not in {"queue", "status"}
     ]
-    if ids is not None and len(ids) == 1:
+    if not parts and ids is not None and len(ids) == 1:
         parts.append(f"job {next(iter(ids))}")
     return ", ".join(parts)
 
@@ -131,6 +138,13 @@ def store(broker: Broker, made: AuditRecord) -> None:
         broker.record_action(made)
     except DibsError as error:
         notices.log(f"The action ({made.action}) was carried out, but may be missing from the audit. {error}")
+
+
+def read_audit(ledger: Ledger | None, since: Moment | None, until: Moment | None, limit: int) -> list[AuditRecord]:
+    """See `Control.audit`. None is an empty ledger."""
+    (start, end), limit = select_range(since, until, KEEP / 1000), check_limit(limit)
+    # Without `until`, a record from a machine whose clock is ahead counts too.
+    return [] if ledger is None else ledger.audit(start, None if until is None else end, limit=limit)
 
 
 def _make(actor: _Actor, action: str, targets: Iterable[str], count: int | None, details: str) -> AuditRecord:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from dibs.brokers.contract import Broker, CancelAnswer, Merged, PurgeState
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
@@ -17,6 +17,9 @@ from dibs.model.message import Message
 from dibs.model.selection import EVERY, Selection
 from dibs.schedules.changes import Change, Put, apply
 from dibs.schedules.records import Record
+
+if TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
 
 T = TypeVar("T")
 
@@ -122,6 +125,12 @@ class DeferredBroker:
     def resume(self, queue: str) -> None:
         """Resume a queue after the commit."""
         self._transaction.defer(lambda: self._declared().resume(queue), f"resume {queue}")
+
+    def record_action(self, record: AuditRecord) -> None:
+        """Record an action after the commit, so that a rollback forgets both."""
+        from dibs.client import audit  # noqa: PLC0415 -- only operators need it
+
+        self._transaction.defer(lambda: audit.store(self._broker, record), f"audit {record.action}")
 
     @property
     def gate(self) -> _Gate:

@@ -12,6 +12,8 @@ from dibs.ledger.statistics import Failure, Minute, PastRuns
 if TYPE_CHECKING:
     from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
+    from dibs.ledger.audit import AuditRecord
+
 
 class Ledger(Protocol):
     """The record of jobs. Thread-safe."""
@@ -82,6 +84,10 @@ class Ledger(Protocol):
             id: the job's id.
             is_ours: this process enqueued the job through this broker.
         """
+        ...
+
+    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
+        """Return the actions of operators from `since` up to but not including `until`, newest first."""
         ...
 
     def workers(self) -> list[WorkerInfo]:

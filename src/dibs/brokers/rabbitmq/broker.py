@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Dropped, Entry, Pause, Purged
+from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Pause, Purged
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
     from dibs.brokers.rabbitmq.queues.producer import Producer
     from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
+    from dibs.ledger.audit import AuditRecord
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -249,6 +250,12 @@ class RabbitBroker:
             self._order([Cancel(pending, now_ms())], f"cancelling {len(pending)} jobs")
             pending = self.gate.announce_cancel(pending)
         return dict.fromkeys(ids, "requested")
+
+    def record_action(self, record: AuditRecord) -> None:
+        """See `Broker.record_action`."""
+        self._record(Acted(msgspec.json.encode(record)))
+        if self._has_ledger and not self._producer().flush_ledger():
+            raise BrokerUnavailable(f"{self.location} has not confirmed the record.")
 
     @property
     def gate(self) -> RabbitGate:

@@ -31,6 +31,7 @@ from dibs.text.spelling import nearest
 
 if TYPE_CHECKING:
     from dibs.brokers.sql.flow_report import SqlFlows
+    from dibs.ledger.audit import AuditRecord
 
 # Served by the primary key.
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
@@ -182,6 +183,14 @@ class SqlBroker:
                 most = session.deleting(partial(request, session), min(2 * most, BATCH, len(left)))
             del left[:most]
         return answers
+
+    def record_action(self, record: AuditRecord) -> None:
+        """See `Broker.record_action`."""
+        from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
+
+        with self._engine.session() as session, session.write():
+            prefix = self._ownership.prefix_of(session.connection, record.targets)
+            audit.store(session.connection, [record], prefix=prefix)
 
     @property
     def ledger(self) -> SqlLedger:

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -19,6 +20,9 @@ from dibs.brokers.tables.ready import ready_times
 from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
+
+if TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = """
@@ -120,6 +124,14 @@ class SqlLedger:
         with self._engine.snapshot() as connection:
             job_id = merges.resolve(connection, [id])[id]
         return future if job_id == id else self._engine.watch(job_id, prefix=self._prefix, is_ours=is_ours)
+
+    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
+        """Return the actions of operators, newest first. See `Ledger.audit`."""
+        from dibs.brokers.tables import audit  # noqa: PLC0415 -- only operators need it
+
+        prefix = self._prefix if self._prefix or self._ownership.has_app else None
+        with self._engine.snapshot() as connection:
+            return audit.read(connection, since, until, limit=limit, prefix=prefix)
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest status of each live worker. See `Ledger.workers`."""

@@ -43,14 +43,23 @@ def store(connection: Connection, records: Iterable[AuditRecord], *, prefix: str
     connection.execute(_PRUNE_SURPLUS, {"namespace": prefix, "most": MOST_RECORDS})
 
 
+def decode(texts: Iterable[bytes | str]) -> list[AuditRecord]:
+    """Return the valid records among these JSON texts, whichever program wrote them."""
+    found: list[AuditRecord] = []
+    for text in texts:
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
+            found.append(_DECODER.decode(text))
+    return found
+
+
 def read(
     connection: Connection, since: int, until: int | None, *, limit: int, prefix: str | None = ""
 ) -> list[AuditRecord]:
     """Return records, newest first. See `Ledger.audit`. A `prefix` of None selects every namespace."""
     bounds = max(since, now_ms() - KEEP), _END if until is None else until, min(limit, _END)
     rows = connection.execute(_READ_ALL, bounds) if prefix is None else connection.execute(_READ, (prefix, *bounds))
-    found: list[AuditRecord] = []
-    for namespace, text in rows.fetchall():
-        with suppress(msgspec.DecodeError):  # no content of a row makes a read fail
-            found.append(msgspec.structs.replace(_DECODER.decode(text), namespace=namespace.removesuffix(".")))
-    return found
+    return [
+        msgspec.structs.replace(record, namespace=namespace.removesuffix("."))
+        for namespace, text in rows.fetchall()
+        for record in decode([text])
+    ]

@@ -118,6 +118,15 @@ ADDITIONS = {
     "dibs_schedules_rewind": "CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind)",
     "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
     "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
+    "dibs_audit": """
+        CREATE TABLE dibs_audit (     -- the actions of operators
+            namespace TEXT NOT NULL,
+            acted     INTEGER NOT NULL,
+            id        TEXT NOT NULL,
+            record    TEXT NOT NULL,  -- JSON
+            PRIMARY KEY (namespace, acted, id)
+        ) STRICT""",
+    "dibs_audit_in_order": "CREATE INDEX dibs_audit_in_order ON dibs_audit (acted, id)",
     **FLOW_ADDITIONS,
     "dibs_waiting.fair": "ALTER TABLE dibs_waiting ADD COLUMN fair TEXT",
     "dibs_waiting.turn": "ALTER TABLE dibs_waiting ADD COLUMN turn INTEGER",

@@ -13,6 +13,16 @@ CREATE TABLE dibs_owners (
     PRIMARY KEY (queue, namespace)
 );
 
+-- The actions of operators.
+CREATE TABLE dibs_audit (
+    namespace text COLLATE "C" NOT NULL,
+    acted     bigint NOT NULL,
+    id        text COLLATE "C" NOT NULL,
+    record    text NOT NULL,  -- JSON
+    PRIMARY KEY (namespace, acted, id)
+);
+CREATE INDEX dibs_audit_in_order ON dibs_audit (acted, id);
+
 -- The earlier runs of jobs. The last run is in dibs_jobs.
 CREATE TABLE dibs_runs (
     rowid   bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,

@@ -217,6 +217,13 @@ class RateSet(msgspec.Struct, frozen=True, tag=32, array_like=True):
     rate: float | None
 
 
+class Acted(msgspec.Struct, frozen=True, tag=70, array_like=True):
+    """An operator did something."""
+
+    #: A `dibs.ledger.audit.AuditRecord`, in JSON.
+    record: bytes
+
+
 class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
     """A job waits for its inputs, or no longer does. The entry with the highest version, then time, counts."""
 
@@ -256,6 +263,7 @@ Entry = (
     | Cancel
     | Pause
     | Moved
+    | Acted
     | Began
     | Interrupted
     | Merged

@@ -20,6 +20,7 @@ from typing import assert_never
 
 from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.entries import (
+    Acted,
     Awaiting,
     Began,
     Cancel,
@@ -41,7 +42,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
-from dibs.brokers.tables import pruning, schema, tags
+from dibs.brokers.tables import audit, pruning, schema, tags
 from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
@@ -232,6 +233,8 @@ class Index:
             if place != (self.next,) or not self._is_in_place():
                 raise Overtaken
             self._add(said, now)
+            if actions := [entry.record for entry in said if type(entry) is Acted]:
+                audit.store(self._connection, audit.decode(actions))
             self._unpruned += len(said)
             if self._unpruned >= _PRUNED_EVERY:
                 self._prune(now)
@@ -266,8 +269,8 @@ class Index:
                     wide[entry.queue, "purged"] = None
                 case Cancel() | Pause() | LimitSet() | RateSet() | InUse():
                     pass  # belongs into the other stream
-                case Moved():
-                    pass  # each of them has told that it was handed over
+                case Moved() | Acted():
+                    pass  # each moved job has told that it was handed over, and an action changes no job
                 case _:
                     assert_never(entry)
         words = [(job_id, entry) for job_id, entry in words if "\0" not in job_id]  # SQLite's JSON can't carry it

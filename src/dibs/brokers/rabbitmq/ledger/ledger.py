@@ -31,6 +31,7 @@ from dibs.process.closing import close_with
 # Who asks the workers alone does without.
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.follower import Follower
+    from dibs.ledger.audit import AuditRecord
 
 #: For so many ms after an id was made its record may still be on its way.
 _LATE = 2000
@@ -159,15 +160,17 @@ class RabbitLedger:
         self.refresh()
         running, no_workers = _running(told_by_workers)
         wanted = selection
-        if statuses == _RUNNING:  # only the workers know their start, so `since` is applied below
-            wanted = msgspec.structs.replace(selection, statuses=_WAITING, ids=frozenset(running), since=None)
+        if statuses == _RUNNING:  # only the workers know their start, so the range is applied below
+            ids = frozenset(running)
+            wanted = msgspec.structs.replace(selection, statuses=_WAITING, ids=ids, since=None, until=None)
         elif statuses is not None and "running" in statuses:  # they stand among those that wait
             wanted = msgspec.structs.replace(selection, statuses=statuses - _RUNNING | _WAITING)
         page = ask(lambda connection: _page(connection, wanted, limit, after))
         told = [_as_running(job, *running[job.id]) if job.id in running else job for job in page.jobs]
         kept = [job for job in told if statuses is None or job.status in statuses]
-        if statuses == _RUNNING and selection.since is not None:
-            kept = [job for job in kept if max(job.enqueued or 0, job.started or 0) >= selection.since]
+        if statuses == _RUNNING:
+            times = range(selection.since or 0, queries.LAST_MS if selection.until is None else selection.until)
+            kept = [job for job in kept if (job.enqueued or 0) in times or (job.started or 0) in times]
         return msgspec.structs.replace(page, jobs=kept, no_workers=no_workers)
 
     def queues(self) -> frozenset[str]:
@@ -207,6 +210,13 @@ class RabbitLedger:
                 self._rpc_client = rpc_client
             self._asked.append(_Question(id, future, is_ours))
         return future
+
+    def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
+        """Return the actions of operators, newest first. See `Ledger.audit`."""
+        from dibs.brokers.tables import audit  # noqa: PLC0415 -- loaded with the index
+
+        self.refresh()
+        return self._follower().ask(lambda connection: audit.read(connection, since, until, limit=limit))
 
     def workers(self) -> list[WorkerInfo]:
         """Return what each worker last said of itself. See `Ledger.workers`."""

@@ -175,13 +175,14 @@ class Producer:
         if (alarm := self._alarm) is not None:
             raise BrokerBusy(str(alarm))  # raising one object again and again would grow its traceback
 
-    def flush_ledger(self) -> None:
-        """Wait briefly until the ledger has the records written so far."""
+    def flush_ledger(self) -> bool:
+        """Wait briefly until the ledger has the records written so far. Return False if it may lack some."""
+        is_told = threading.Event()
         if self.link.is_alive and self.link.trouble is None and self._alarm is None:
-            is_told = threading.Event()
             with contextlib.suppress(DibsError):  # closed before
                 self.link.post(self.journal.call_when_told, is_told.set)
                 self.link.block(is_told.wait, _JOURNAL_TIMEOUT)
+        return is_told.is_set()
 
     def close(self) -> None:
         """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
