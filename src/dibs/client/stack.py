@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
@@ -11,14 +12,14 @@ from dibs.ledger.job_info import JobInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.stack import JobStack
 
-#: Seconds between two readings of the workers' statuses.
-_PAUSE = 0.1
+#: Seconds between two readings of the workers' statuses, and that a worker has for its answer.
+_PAUSE, _TIMEOUT = 0.1, 10.0
 #: The versions whose workers ignore the request.
 _TOO_OLD = ("0.1.", "0.2.")
 
 
-def read_stack(broker: Broker, job: JobInfo, timeout: float) -> JobStack:
-    """Return a job's stack, or why there is none. Waits at most `timeout` seconds for its worker."""
+def read_stack(broker: Broker, job: JobInfo) -> JobStack:
+    """Return a job's stack, or why there is none."""
     unknown = JobStack(id=job.id, task=job.task)
     if job.is_private:
         return replace(unknown, note="The job is private, so its stack is not shown.")
@@ -32,20 +33,18 @@ def read_stack(broker: Broker, job: JobInfo, timeout: float) -> JobStack:
             return replace(unknown, note=note)
     earlier = _answers(workers, job.id)
     broker.ledger.ask_for_stack(job.id)
-    deadline = time.monotonic() + timeout
+    deadline = time.monotonic() + _TIMEOUT
     while time.monotonic() < deadline:
         time.sleep(_PAUSE)
         for answer in _answers(broker.ledger.workers(), job.id):
             if answer not in earlier:
                 return answer
-        if job.status == "running" and (now := broker.ledger.find([job.id]).get(job.id)) is not None:
-            if now.status != "running":
-                return replace(unknown, note=f"The job is no longer running: it is {now.status}.")
-        elif job.status == "running":
-            return replace(unknown, note="The job has ended.")
+        latest = broker.ledger.find([job.id]).get(job.id)
+        if latest is None or (latest.status, latest.attempt) != (job.status, job.attempt):
+            return replace(unknown, note="The job's run ended before its stack was taken.")
     if job.status != "running":
         return replace(unknown, note="No worker reports that it runs the job.")
-    return replace(unknown, note=f"Its worker did not answer within {timeout:g} s. It may be frozen or cut off.")
+    return replace(unknown, note=f"Its worker did not answer within {_TIMEOUT:g} s. It may be frozen or cut off.")
 
 
 def _may_be_unlisted(broker: Broker, job: JobInfo) -> bool:
@@ -59,4 +58,6 @@ def _may_be_unlisted(broker: Broker, job: JobInfo) -> bool:
 
 
 def _answers(workers: list[WorkerInfo], job_id: str) -> list[JobStack]:
-    return [stack for worker in workers for stack in worker._stacks or () if stack.id == job_id]  # noqa: SLF001
+    shown = [worker._stacks for worker in workers]  # noqa: SLF001 -- not part of the public interface
+    answers = [each[job_id] for each in shown if isinstance(each, dict) and job_id in each]
+    return [msgspec.json.decode(answer, type=JobStack) for answer in answers]

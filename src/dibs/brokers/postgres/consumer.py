@@ -124,6 +124,10 @@ class PostgresConsumer:
         """See `Consumer.cancelled`."""
         return self._mailbox.cancelled()
 
+    def take_stack_requests(self) -> Sequence[str]:
+        """See `Consumer.take_stack_requests`."""
+        return self._mailbox.take_stack_requests()
+
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """See `Consumer.note`. During an outage, only the interrupted runs are kept."""
         self._check_owner()

@@ -73,6 +73,7 @@ class Mailbox:
         self._taken: dict[Receipt, Delivery] = {}
         self._lost: set[Receipt] = set()
         self._cancelled: frozenset[Receipt] = frozenset()
+        self._stack_requests: list[str] = []
         self._refused: list[Delivery] = []
         self._error: Exception | None = None
         self._has_stopped = False
@@ -167,7 +168,22 @@ class Mailbox:
         """Return the taken deliveries that have a cancel request."""
         return self._among_taken(self._cancelled)
 
+    def take_stack_requests(self) -> Sequence[str]:
+        """See `Consumer.take_stack_requests`."""
+        if not self._stack_requests:
+            return ()
+        with self._changed:
+            requests, self._stack_requests = self._stack_requests, []
+        return requests
+
     # For the thread
+
+    def put_stack_requests(self, ids: Sequence[str]) -> None:
+        """Pass on the ids of jobs whose stacks are requested."""
+        if ids:
+            with self._changed:
+                self._stack_requests += ids
+                self._wake_owner()
 
     @property
     def room(self) -> int:

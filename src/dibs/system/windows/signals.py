@@ -13,6 +13,7 @@ import os
 import signal
 import sys
 from _thread import start_new_thread  # bound before gevent can patch it
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
 
@@ -42,19 +43,28 @@ with suppress(AttributeError):
 @functools.cache
 def accept(number: int) -> None:
     """Let `send` reach this process with this signal."""
-    if not (event := _create_event(None, False, False, _event_name(os.getpid(), number))):
-        raise last_error()
     if number == WAKING and signal.getsignal(number) is signal.SIG_DFL:
         signal.signal(number, signal.SIG_IGN)  # or Ctrl-Break would end the process
 
     def relay() -> None:
+        if number != WAKING and signal.getsignal(number) is signal.SIG_DFL:
+            signal_self(number)  # ends the process
+        deliver(number)
+
+    serve(number, relay)
+
+
+def serve(number: int, callback: Callable[[], None]) -> None:
+    """Call `callback` on a thread of its own after each `send` of this number to this process."""
+    if not (event := _create_event(None, False, False, _event_name(os.getpid(), number))):
+        raise last_error()
+
+    def wait() -> None:
         while True:
             _winapi.WaitForSingleObject(event, _winapi.INFINITE)
-            if number != WAKING and signal.getsignal(number) is signal.SIG_DFL:
-                signal_self(number)  # ends the process
-            deliver(number)
+            callback()
 
-    start_new_thread(relay, ())
+    start_new_thread(wait, ())
 
 
 def send(pid: int, number: int) -> bool:

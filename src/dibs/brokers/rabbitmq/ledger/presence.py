@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -27,12 +28,17 @@ from dibs.ledger.snapshot import WorkerInfo
 _PAUSE = 0.5
 #: Seconds that a worker waits to be counted. If the queue's node is dead, the server may take a minute to say so.
 _COUNT_TIMEOUT = 3.0
+#: The most requests for stacks that wait for the worker's thread.
+_MOST_REQUESTS = 100
 
 
 class Presence:
     """Makes one worker visible to roll calls."""
 
     def __init__(self, streams: Streams, notify: Callable[[Notification], None]) -> None:
+        #: Called on the I/O thread when there is a request for `take_stack_requests`.
+        self.on_stack_request: Callable[[], object] = bool
+        self._stack_requests: deque[str] = deque(maxlen=_MOST_REQUESTS)
         self._streams = streams
         self._names = streams.names
         self._notify = notify
@@ -46,6 +52,11 @@ class Presence:
     def show(self, snapshot: WorkerInfo) -> None:
         """Answer with this snapshot from now on. Thread-safe."""
         self._snapshot = snapshot
+
+    def take_stack_requests(self) -> list[str]:
+        """See `Consumer.take_stack_requests`. A request is a roll call whose body is a job's id."""
+        requests = self._stack_requests
+        return [requests.popleft() for _ in range(len(requests))] if requests else []
 
     async def join(self, connection: Connection) -> None:
         """Answer roll calls on this connection. A failure is logged once."""
@@ -116,7 +127,10 @@ class Presence:
         with contextlib.suppress(exceptions.ChannelClosedByBroker):
             await request(connection, "exchange_declare", exchange=self._names.reply, durable=True)
 
-    def _on_call(self, _channel: Any, _method: Any, properties: Encoded, _body: bytes) -> None:
+    def _on_call(self, _channel: Any, _method: Any, properties: Encoded, body: bytes) -> None:
+        if body:
+            self._stack_requests.append(body.decode("utf-8", "replace"))
+            self.on_stack_request()
         asked = codec.decode(properties.data)
         if (queue := self._names.reply_queue(asked.get("reply_to"))) is None:
             return

@@ -116,12 +116,14 @@ class Replies:
         """Resolve a future with the outcome of a job that had not ended before this ledger offset."""
         self._link.post(self._watch, id, future, None, offset)
 
-    def call_roll(self, timeout: float) -> Callable[[], list[WorkerInfo]]:
+    def call_roll(self, timeout: float, *, stack_of: str = "") -> Callable[[], list[WorkerInfo]]:
         """Ask all workers for their snapshots. Return a function that waits for the answers.
 
-        It raises BrokerBusy during an alarm, and a BrokerError if the request fails.
+        `stack_of` is the id of a job whose stack its worker must add to later snapshots.
+
+        The function raises BrokerBusy during an alarm, and a BrokerError if the request fails.
         """
-        call = self._link.begin(self._call_roll_unless_blocked)
+        call = self._link.begin(functools.partial(self._call_roll_unless_blocked, body=stack_of.encode()))
         return lambda: self._link.wait(call, max(timeout, _CALL_TIMEOUT), "listing the workers")
 
     def close(self) -> None:
@@ -275,11 +277,11 @@ class Replies:
         )
         self._is_blocked.set()
 
-    async def _call_roll_unless_blocked(self, connection: Connection) -> list[WorkerInfo]:
+    async def _call_roll_unless_blocked(self, connection: Connection, body: bytes) -> list[WorkerInfo]:
         """Call the roll. During an alarm the server takes neither the question nor the answers."""
         if self._is_blocked.is_set():
             raise self._alarm
-        asking = asyncio.create_task(self._call_roll(connection))
+        asking = asyncio.create_task(self._call_roll(connection, body))
         blocked = asyncio.create_task(self._is_blocked.wait())
         try:
             await asyncio.wait({asking, blocked}, return_when=asyncio.FIRST_COMPLETED)
@@ -290,7 +292,7 @@ class Replies:
             asking.cancel()
             blocked.cancel()
 
-    async def _call_roll(self, connection: Connection) -> list[WorkerInfo]:
+    async def _call_roll(self, connection: Connection, body: bytes) -> list[WorkerInfo]:
         await self._is_set_up.wait()
         if self._channel is None or not self._channel.is_open:
             raise self._why_not
@@ -303,7 +305,7 @@ class Replies:
         self._calls[mark] = call
         try:
             properties = pika.BasicProperties(reply_to=self._queue, correlation_id=mark)
-            channel.raw.basic_publish(self._names.roll, "", b"", properties, mandatory=True)
+            channel.raw.basic_publish(self._names.roll, "", body, properties, mandatory=True)
             present = await self._count_workers(connection, _LONGEST_CALL + travel)
             timeout = (_LONGEST_CALL if present else _QUIET) + travel
             with contextlib.suppress(TimeoutError):

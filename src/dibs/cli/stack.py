@@ -1,0 +1,69 @@
+"""`dibs stack`: show where a running job stands."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import TYPE_CHECKING
+
+from dibs.cli.arguments import add_broker, add_json, open_app, print_json
+from dibs.cli.formatting import iso, span
+from dibs.text.commands import command
+from dibs.text.escaping import visible
+
+if TYPE_CHECKING:
+    from dibs.ledger.stack import JobStack
+
+_DESCRIPTION = """\
+Show the Python stack of a running job, with the innermost call last. The
+request goes through the broker, so it works from any machine. The job keeps
+running. Variables are never shown, and a private job shows no stack.
+
+The exit code is 1 if there is no stack. The message says why.
+"""
+_EPILOG = """\
+JSON output:
+  id, task, worker  the job, and host:pid of its worker
+  started, at       when the run began, and when the stack was taken
+  frames            outermost first: file, line, function and code of each
+  note              why there is no stack, or what is special about it
+"""
+
+
+def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the command to the command line."""
+    parser = commands.add_parser(
+        "stack", help="show the line on which a running job stands", description=_DESCRIPTION, epilog=_EPILOG
+    )
+    parser.add_argument("id", metavar="ID", help="the job id")
+    add_broker(parser)
+    add_json(parser)
+    parser.set_defaults(run=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print the stack, or why there is none."""
+    import msgspec  # noqa: PLC0415
+
+    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
+
+    with open_app(options) as app, catching_up(app.broker.ledger):
+        stack = app.control.stack(options.id)
+    next_step = command("cancel" if stack.frames else "job", stack.id, app=options.app, url=options.url)
+    if options.json:
+        print_json(msgspec.to_builtins(stack) | {"started": iso(stack.started, None), "at": iso(stack.at, None)})
+    elif stack.frames:
+        print(visible(f"{_page(stack)}\n\nTo stop the job, run: {next_step}"))
+    else:
+        print(visible(f"dibs: No stack. {stack.note} For the job's history, run: {next_step}"), file=sys.stderr)
+    return 0 if stack.frames else 1
+
+
+def _page(stack: JobStack) -> str:
+    from dibs.ledger.stack import format_frames  # noqa: PLC0415
+
+    running = span((stack.at or 0) - (stack.started or 0))
+    head = f"Job {stack.id} ({stack.task or 'no task'}) has been running for {running} on {stack.worker}."
+    return "\n".join(
+        [head, *filter(None, [stack.note]), "", "Stack (most recent call last):", format_frames(stack.frames)]
+    )
