@@ -18,7 +18,10 @@ from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
 
 if TYPE_CHECKING:
+    from dibs.job import Job
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.forecast import Forecast
+    from dibs.ledger.stack import JobStack
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -30,6 +33,7 @@ class _App(Protocol):
     @property
     def broker(self) -> Broker: ...
     def declared(self) -> list[Queue]: ...
+    def job(self, id: str) -> Job[object]: ...  # noqa: A002
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
@@ -62,6 +66,26 @@ class Control:
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""
         return [] if self._is_empty() else self._app.broker.ledger.workers()
+
+    def forecast(self, *names: str) -> dict[str, Forecast]:
+        """Return when each queue will be empty at its current rates, by the queue's name. See `queues` for `names`."""
+        from dibs.client.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.client.status import gather_app_status  # noqa: PLC0415
+
+        status = gather_app_status(self._app, [check_text("queue", name) for name in names])
+        return forecast_queues(self._app.broker, status)
+
+    def stack(self, id: str) -> JobStack:  # noqa: A002 -- the word of the API
+        """Return the Python stack of a running job. If it has no `frames`, its `note` says why.
+
+        This waits up to ten seconds for the job's worker. The job keeps running.
+
+        Raises:
+            UnknownJob: there is no such job.
+        """
+        from dibs.client.stack import read_stack  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return read_stack(self._app.broker, self._app.job(id).info())
 
     def dead(
         self,
@@ -162,6 +186,14 @@ class Control:
     async def aworkers(self) -> list[WorkerInfo]:
         """Call `workers` without blocking the event loop."""
         return await in_thread(self.workers)
+
+    async def aforecast(self, *names: str) -> dict[str, Forecast]:
+        """Call `forecast` without blocking the event loop."""
+        return await in_thread(self.forecast, *names)
+
+    async def astack(self, id: str) -> JobStack:  # noqa: A002
+        """Call `stack` without blocking the event loop."""
+        return await in_thread(self.stack, id)
 
     async def adead(
         self,

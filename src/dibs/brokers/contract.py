@@ -457,6 +457,13 @@ class Consumer(Protocol):
         """
         ...
 
+    def take_stack_requests(self) -> Sequence[str]:
+        """Return the job ids of the calls of `Ledger.ask_for_stack` since the last call. Nearly always empty.
+
+        It may include jobs of other consumers. `fileno` becomes readable for a request, and `receive` reads it.
+        """
+        ...
+
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Record the progress of running jobs in the ledger. The latest note wins; lost or late ones are ignored.
 

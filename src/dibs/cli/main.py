@@ -74,6 +74,7 @@ _COMMANDS = (
     "workers",
     "jobs",
     "job",
+    "stack",
     "result",
     "cancel",
     "pause",

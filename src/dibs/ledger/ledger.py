@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.forecast import Arrivals
 
 
 class Ledger(Protocol):
@@ -66,6 +67,17 @@ class Ledger(Protocol):
 
         Takes a bounded time. Held by `tests/conformance/test_ready_since.py`.
         """
+        ...
+
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that were enqueued since then, by queue and second. Takes a bounded time.
+
+        Jobs that are due much later, or whose record is gone, are left out.
+        """
+        ...
+
+    def ask_for_stack(self, id: str) -> None:  # noqa: A002
+        """Ask the worker that runs a job to add its stack to its report. See `Consumer.take_stack_requests`."""
         ...
 
     def backlog(self) -> Backlog:

@@ -65,3 +65,5 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_ending: bool = False
     #: Why a part of the worker cannot start, by the part's name, such as "schedules" or "gate".
     errors: dict[str, str] = {}
+    #: The answers to recent requests for stacks: a `JobStack` as JSON, by the job's id.
+    _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET

@@ -15,6 +15,7 @@ from dibs.brokers.contract import Queue
 from dibs.client.gating import Gating
 from dibs.execution.outcome_log import LogEntry
 from dibs.ledger.job_info import Note
+from dibs.ledger.stack import StackFrame
 from dibs.model.deaths import DeathHandler
 from dibs.model.message import Message
 from dibs.outcome import Outcome, Reason
@@ -175,6 +176,12 @@ class OutcomeLogged(msgspec.Struct, frozen=True, tag=31, array_like=True):
     number: int
 
 
+class Stacks(msgspec.Struct, frozen=True, tag=45, array_like=True):
+    """From an executor: the stack of each of its runs, by the run's number, with the outermost frame first."""
+
+    stacks: dict[int, list[StackFrame]]
+
+
 Frame = (
     Setup
     | Start
@@ -194,6 +201,7 @@ Frame = (
     | Lingering
     | LogOutcome
     | OutcomeLogged
+    | Stacks
 )
 
 

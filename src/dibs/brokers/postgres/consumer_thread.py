@@ -150,6 +150,7 @@ class ConsumerThread:
         self._keep_lease()
         self._read_news()
         may_have_work = time.monotonic() >= polling.due
+        mailbox.put_stack_requests(self._consumer.take_stack_requests())
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures, self._warnings = 0, {}

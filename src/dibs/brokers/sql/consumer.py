@@ -15,6 +15,7 @@ from dibs.brokers.sql.gate.claimer import Claimer
 from dibs.brokers.sql.pruner import Pruner
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
+from dibs.brokers.sql.stack_requests import StackRequests
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, own_name
 from dibs.errors import BrokerBusy, DibsError, ReceiptLost
@@ -65,6 +66,7 @@ class SqlConsumer:
         self._held: dict[Receipt, Delivery] = {}
         #: The held deliveries that have a cancel request.
         self._cancelled: dict[Receipt, Delivery] = {}
+        self._stack_requests = StackRequests()
         self._undeclared: dict[str, Declared] = {}
 
     @property
@@ -157,6 +159,10 @@ class SqlConsumer:
         """See `Consumer.cancelled`."""
         return list(self._cancelled.values())
 
+    def take_stack_requests(self) -> Sequence[str]:
+        """See `Consumer.take_stack_requests`."""
+        return self._stack_requests.take()
+
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """See `Consumer.note`."""
         self._check_owner()
@@ -189,6 +195,8 @@ class SqlConsumer:
     def _look_for_cancels(self) -> None:
         with self._session.read():
             found = cancels.held_by(self._connection, self._session.id)
+            if self._held:
+                self._stack_requests.read(self._connection, self._session.id)
         self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
 
     def _claim_at_once(self, limit: int) -> list[Delivery] | None:

@@ -23,6 +23,7 @@ from dibs.ledger.statistics import Failure, Minute, PastRuns
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.forecast import Arrivals
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = """
@@ -102,6 +103,23 @@ class SqlLedger:
                 for queue in queues
                 if (times := ready_times(connection, self._prefix + queue, now=self._engine.now()))
             }
+
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that were enqueued since then. See `Ledger.arrivals`."""
+        from dibs.brokers.tables import arrivals  # noqa: PLC0415 -- only operators need it
+
+        with self._engine.snapshot() as connection:
+            hidden = self._ownership.foreign_queues(connection)
+            return arrivals.count(connection, since, now=self._engine.now(), prefix=self._prefix, hidden=hidden)
+
+    def ask_for_stack(self, id: str) -> None:  # noqa: A002
+        """Store a request for a job's stack, and wake its worker as for a cancel. See `Ledger.ask_for_stack`."""
+        from dibs.brokers.sql.stack_requests import request  # noqa: PLC0415 -- only operators need it
+        from dibs.brokers.sql.transitions import transaction  # noqa: PLC0415
+
+        with self._engine.session() as session, transaction(session, self._prefix) as changing:
+            workers = request(session.connection, id, prefix=self._prefix, now=session.jobs.now())
+            changing.changes.cancelling.update(workers)
 
     def backlog(self) -> Backlog:
         """Return how many jobs are ready or delayed, by queue and task. See `Ledger.backlog`."""

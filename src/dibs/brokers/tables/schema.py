@@ -116,6 +116,13 @@ ADDITIONS = {
         ) STRICT""",
     "dibs_schedules_wake": "CREATE INDEX dibs_schedules_wake ON dibs_schedules (namespace, wake)",
     "dibs_schedules_rewind": "CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind)",
+    "dibs_stack_requests": """
+        CREATE TABLE dibs_stack_requests (  -- the latest requests for the stacks of running jobs
+            worker INTEGER NOT NULL,
+            job    TEXT NOT NULL,
+            asked  INTEGER NOT NULL,
+            PRIMARY KEY (worker, job)
+        ) STRICT, WITHOUT ROWID""",
     "dibs_workers.schedules_namespace": "ALTER TABLE dibs_workers ADD COLUMN schedules_namespace TEXT",
     "dibs_workers.schedules": "ALTER TABLE dibs_workers ADD COLUMN schedules BLOB",
     "dibs_audit": """

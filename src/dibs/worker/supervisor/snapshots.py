@@ -6,6 +6,8 @@ import math
 import os
 import socket
 
+import msgspec
+
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
@@ -43,6 +45,8 @@ class SnapshotPublisher:
         self.last: WorkerInfo | None = None
         #: Whether anything has changed since the last snapshot.
         self.is_stale = True
+        #: See `WorkerInfo._stacks`.
+        self.stacks: dict[str, str] = {}
 
     def hurry(self) -> None:
         """Make the next snapshot due at once."""
@@ -79,6 +83,7 @@ class SnapshotPublisher:
             ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
             memory_bytes=resident_bytes(os.getpid()),
             is_ending=is_ending,
+            _stacks=dict(self.stacks) or msgspec.UNSET,
         )
 
     def _executor(self, child: Child) -> ExecutorInfo:

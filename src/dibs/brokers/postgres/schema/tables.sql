@@ -74,6 +74,14 @@ ALTER TABLE dibs_minutes REPLICA IDENTITY FULL;
 CREATE INDEX dibs_minutes_in_order ON dibs_minutes (minute);
 CREATE UNIQUE INDEX dibs_minutes_counted ON dibs_minutes (minute, queue) WHERE depth IS NOT NULL;
 
+-- The latest requests for the stacks of running jobs.
+CREATE TABLE dibs_stack_requests (
+    worker bigint NOT NULL,
+    job    text COLLATE "C" NOT NULL,
+    asked  bigint NOT NULL,
+    PRIMARY KEY (worker, job)
+) WITH (vacuum_truncate = off);
+
 -- Cancel requests for running jobs. Nearly always empty.
 CREATE TABLE dibs_cancels (
     job   text COLLATE "C" PRIMARY KEY,

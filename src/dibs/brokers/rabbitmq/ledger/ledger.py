@@ -32,6 +32,7 @@ from dibs.process.closing import close_with
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.follower import Follower
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.forecast import Arrivals
 
 #: For so many ms after an id was made its record may still be on its way.
 _LATE = 2000
@@ -188,6 +189,17 @@ class RabbitLedger:
         running, _ = _running(self._replies().call_roll(self._timeout))
         self.refresh()
         return self._follower().ask(lambda connection: _ready_since(connection, queues, running))
+
+    def arrivals(self, since: int) -> Arrivals:
+        """Return the numbers of jobs that were enqueued since then. See `Ledger.arrivals`."""
+        from dibs.brokers.tables import arrivals  # noqa: PLC0415 -- only operators need it
+
+        self.refresh()
+        return self._follower().ask(lambda connection: arrivals.count(connection, since, now=now_ms()))
+
+    def ask_for_stack(self, id: str) -> None:  # noqa: A002
+        """Send the request to all workers, in a roll call. See `Ledger.ask_for_stack`."""
+        self._replies().call_roll(self._timeout, stack_of=id)()
 
     def backlog(self) -> Backlog:
         """Return how many jobs are not over, by queue and task. See `Ledger.backlog`."""

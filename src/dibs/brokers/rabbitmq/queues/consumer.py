@@ -62,6 +62,8 @@ class RabbitConsumer:
         self._pid = os.getpid()
         self._worker = receiver.worker
         self._mailbox = receiver.mailbox
+        if receiver.roll is not None:
+            receiver.roll.on_stack_request = self._mailbox.wake
         self.is_closed = False
         if not receiver.wait_established(handover_timeout) or self._mailbox.error is not None:
             error = self._mailbox.error or receiver.link.trouble
@@ -173,6 +175,11 @@ class RabbitConsumer:
     def cancelled(self) -> Sequence[Delivery]:
         """Return the worker's deliveries that have a cancel request. See `Consumer.cancelled`."""
         return self._mailbox.cancelled()
+
+    def take_stack_requests(self) -> Sequence[str]:
+        """Return the ids of the jobs whose stacks are requested. See `Consumer.take_stack_requests`."""
+        roll = self._receiver.roll
+        return () if roll is None else roll.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Write the progress of running jobs to the ledger. See `Consumer.note`."""
