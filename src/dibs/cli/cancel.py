@@ -45,11 +45,13 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Cancel them, and say what happened to each."""
+    from dibs.client import audit  # noqa: PLC0415
+
     with open_app(options) as app:
         ids = list(dict.fromkeys(options.ids))
         for job_id in ids:
             app.job(job_id)  # tells an id that can't be one before anything is done
-        answers = app.broker.cancel(ids)
+        answers = audit.cancel(app.broker, ids)
         location = app.broker.location
     unknown = [job_id for job_id in ids if answers[job_id] == "unknown"]
     for job_id in ids:

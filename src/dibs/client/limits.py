@@ -8,9 +8,11 @@ from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker
 from dibs.brokers.gate import Blocker, GateReport, make_report
+from dibs.client.audit import record
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.keys import Declared, check_limit_name, check_rate, check_running
+from dibs.text.escaping import amount
 
 
 def read_limits(broker: Broker, declared: Mapping[str, Declared]) -> GateReport:
@@ -31,6 +33,9 @@ def set_limit(broker: Broker, name: str, *, running: int | None = None, rate: fl
         broker.gate.override(name, check_running(name, running))
     if rate is not None:
         broker.gate.override_rate(name, rate)
+    terms = {"running": running, "rate": rate}
+    details = ", ".join(f"{term} {amount(value)}" for term, value in terms.items() if value is not None)
+    record(broker, "set-limit", [name], details=details)
 
 
 def reset_limit(broker: Broker, name: str) -> bool:
@@ -39,6 +44,8 @@ def reset_limit(broker: Broker, name: str) -> bool:
         broker.gate.override(name, None)
     if has_rate := name in broker.gate.rate_overrides():
         broker.gate.override_rate(name, None)
+    if has_number or has_rate:
+        record(broker, "reset-limit", [name])
     return has_number or has_rate
 
 

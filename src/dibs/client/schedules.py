@@ -89,10 +89,12 @@ class Schedules:
     def pause(self, name: str) -> None:
         """Stop a schedule's ticks until `resume`, also over deployments. Raises `UnknownSchedule`."""
         self._change(SetPaused(_check_name(name), is_paused=True, at=now_ms()))
+        self._record("pause-schedule", name)
 
     def resume(self, name: str) -> None:
         """Continue with the next tick; those during the pause never run. Raises `UnknownSchedule`."""
         self._change(SetPaused(_check_name(name), is_paused=False, at=now_ms()))
+        self._record("resume-schedule", name)
 
     def run(self, name: str) -> Job[Any]:
         """Enqueue a job of the schedule now, with an ordinary id. Raises `UnknownSchedule`.
@@ -113,6 +115,7 @@ class Schedules:
         if merged := self._app.broker.send([message]):
             self._change(TickEnded(name, message.id, "skipped", now))
             message = replace(message, id=merged[message.id])
+        self._record("run-schedule", name)
         return Job.of([message], self._app, is_ours=True)[0]
 
     def remove(self, name: str) -> None:
@@ -125,6 +128,7 @@ class Schedules:
         if _check_name(name) in self._declared:
             raise changes.declared_error(name)
         self._change(Remove(name))
+        self._record("remove-schedule", name)
 
     def get(self, name: str) -> ScheduleInfo | None:
         """Return the schedule with this name, or None."""
@@ -214,6 +218,13 @@ class Schedules:
             self._app.broker.schedules.change([*first, change])
         except UnknownSchedule:
             raise changes.unknown_error(change.name, self._declared) from None
+
+    def _record(self, action: str, name: str) -> None:
+        """Record an operator's change. An application that manages its users' schedules would flood the audit."""
+        from dibs.client import audit  # noqa: PLC0415 -- keeps `import dibs` light
+
+        if audit.is_operator():
+            audit.record(self._app.broker, action, [name])
 
     def _read(self, name: str | None) -> list[Record]:
         records = {record.name: record for record in self._app.broker.schedules.read(name)}
