@@ -14,15 +14,17 @@ from dibs.cli import job_format
 from dibs.cli.arguments import (
     add_broker,
     add_json,
+    add_range,
     add_terms,
     at_least_one,
     find_workers,
     open_app,
     print_json,
     print_table,
+    typed_range,
 )
 from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
-from dibs.cli.formatting import cut, read_span
+from dibs.cli.formatting import cut, iso, read_span
 from dibs.client.search import JobFilters
 from dibs.client.terms import parse_terms
 from dibs.errors import UsageError
@@ -31,6 +33,7 @@ from dibs.text.commands import command
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
+    from dibs.model.ranges import Range
 
 #: Seconds after which a search stops, and offers to continue.
 _TIMEOUT = 2.0
@@ -50,6 +53,9 @@ command for the next page is printed.
 TAG=VALUE matches exactly that value. A final * matches any ending, and a final
 \\* is a literal asterisk. Private jobs cannot be found by their tags.
 
+--from and --to select the jobs that were enqueued, started or finished in that
+range.
+
 "last" is the time of the job's last change. "took" is the duration of its
 current or last run. "details" is its progress or its last error.
 """
@@ -58,12 +64,15 @@ examples:
   dibs jobs order_id=4711
   dibs jobs 'order_id=47*' tenant=acme
   dibs jobs --state dead --since 2h
+  dibs jobs --state dead --from 'yesterday 23:00' --to 01:00
   dibs jobs --task resize --follow
 
 JSON output (with --follow, one job per line instead):
   jobs    an array of jobs
   next    the cursor for --after, or null
   is_cut  true if the search timed out before the page was full
+  from    with --from or --to, the start of the range, or null
+  to      with --from or --to, its end
 
 fields of a job (times are in UTC, or null):
   id, queue, task         "task" is null for a plain message
@@ -91,6 +100,8 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     )  # fmt: skip
     parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
+    parser.add_argument("--error", metavar="ID", help="only this group of errors, by its id in dibs errors")
+    add_range(parser, "no limit")
     parser.add_argument(
         "--since",
         type=read_span,
@@ -113,21 +124,35 @@ def run(options: argparse.Namespace) -> int:
 
     if options.follow and options.cursor is not None:
         raise UsageError("--follow and --after cannot be combined. Use one of them.")
+    if options.follow and options.end:
+        raise UsageError("--follow and --to cannot be combined. Use one of them.")
+    asked = typed_range(options, None) if options.start or options.end else None
+    if asked is not None and options.since is not None:
+        raise UsageError("--since cannot be combined with --from or --to. Pass the age to --from.")
     tags = parse_terms(options.terms)
     with open_app(options) as app:
         with catching_up(app.broker.ledger):
             _check_filters(app, options)
             since = None if options.since is None else dt.timedelta(seconds=options.since)
             filters = JobFilters(
-                status=options.states, queue=options.queue, task=options.task, tags=tags, since=since
+                status=options.states,
+                queue=options.queue,
+                task=options.task,
+                tags=tags,
+                since=since,
+                error=options.error,
             )
+            if asked is not None:
+                filters |= {"since": asked.since, "until": asked.until if options.end else None}
             page = app.jobs(limit=options.limit, after=options.cursor, timeout=_TIMEOUT, **filters)
+        if asked is not None and not options.json:
+            print(f"Jobs enqueued, started or finished {asked.describe()}", flush=True)
         if not page.jobs:
             warn_of_tags(app, tags)
         if options.follow:
             _follow(app, page, filters | {"since": _OVERLAP}, options)
         else:
-            _print(page, options)
+            _print(page, options, asked)
     return 0
 
 
@@ -142,13 +167,13 @@ def _check_filters(app: Dibs, options: argparse.Namespace) -> None:
         options.task = resolve_task(task, ledger.tasks().union(app.tasks, *served))
 
 
-def _print(page: Page, options: argparse.Namespace) -> None:
+def _print(page: Page, options: argparse.Namespace, asked: Range | None) -> None:
     if page.no_workers is not None:
         print(f"dibs: {page.no_workers} Running jobs are shown as ready.", file=sys.stderr)
     if options.json:
-        print_json(
-            {"jobs": [job_format.as_json(info) for info in page.jobs], "next": page.next, "is_cut": page.is_cut}
-        )
+        times = {} if asked is None else {"from": iso(asked.start or None, None), "to": iso(asked.end, None)}
+        jobs = [job_format.as_json(info) for info in page.jobs]
+        print_json({"jobs": jobs, "next": page.next, "is_cut": page.is_cut, **times})
         return
     now = time.time()
     rows = [job_format.as_row(info, now) for info in page.jobs]
@@ -159,12 +184,15 @@ def _print(page: Page, options: argparse.Namespace) -> None:
     print_table(shown, "no jobs so far" if page.is_cut else "no jobs")
     if page.next is not None:
         why = "The search timed out, so there may be more" if page.is_cut else "There are more"
+        start, end = (None, None) if asked is None else asked.as_typed()
         next_page = command(
             "jobs",
             *options.terms,
             state=options.states,
             queue=options.queue,
             task=options.task,
+            error=options.error,
+            **{"from": start if options.start else None, "to": end if options.end else None},
             since=None if options.since is None else f"{options.since:.0f}s",
             limit=options.limit,
             app=options.app or None,
