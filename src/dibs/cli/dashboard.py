@@ -13,7 +13,6 @@ from dibs.cli.lines import read_lines
 from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
 from dibs.text.escaping import trimmed
-from dibs.text.extras import install_command
 
 if TYPE_CHECKING:
     from dibs.dashboard.access import Access
@@ -30,6 +29,10 @@ Serve the web dashboard, and Prometheus metrics at /metrics. This needs the
 By default only this machine can connect. Any other --bind address requires a
 token, or a user and a password. Secrets are read from a file or the
 environment, because other users of the machine can see command lines.
+
+With --user-header, the audit records the name in that header. It counts only
+in a request with "Authorization: Bearer TOKEN", never with a login cookie. The
+proxy must check the login, add the token, and overwrite the header.
 """
 _EPILOG = """\
 environment:
@@ -52,6 +55,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     )
     parser.add_argument("--user", metavar="NAME", help="user name for the login; requires a password")
     parser.add_argument("--password", type=Path, metavar="FILE", help="file with the password, at least 8 characters")
+    parser.add_argument(
+        "--user-header", metavar="NAME", help="header in which a proxy names the user; requires a token"
+    )
+    parser.add_argument("--root-path", default="", metavar="PATH", help="path at which a proxy serves it: /dibs")
     parser.add_argument("--read-only", action="store_true", help="disable all actions")
     parser.add_argument(
         "--hide-arguments", action="store_true", help="hide the arguments, tags, headers and results of jobs"
@@ -66,6 +73,8 @@ def run(options: argparse.Namespace) -> int:
         from dibs.dashboard.server import DashboardServer  # noqa: PLC0415 -- needs the extra, and takes its time
         from dibs.dashboard.suggestions import Target  # noqa: PLC0415
     except ModuleNotFoundError as error:
+        from dibs.text.extras import install_command  # noqa: PLC0415
+
         raise UsageError(
             f"The dashboard needs {error.name}, which is not installed. Install it: {install_command('dashboard')}"
         ) from None
@@ -75,7 +84,14 @@ def run(options: argparse.Namespace) -> int:
     target = Target(options.app or None, options.url)
     with open_app(options) as app:
         server = DashboardServer(
-            app, host, port, access, read_only=options.read_only, hide_arguments=options.hide_arguments, target=target
+            app,
+            host,
+            port,
+            access,
+            read_only=options.read_only,
+            hide_arguments=options.hide_arguments,
+            target=target,
+            root_path=options.root_path,
         )
         # Not the broker's own word, which may not be there yet.
         print(f"dibs dashboard at {server.address} shows {mask(app.url)}; press Ctrl-C to stop", flush=True)
@@ -111,7 +127,7 @@ def _read_access(options: argparse.Namespace) -> Access:
     password = _read_secret(options.password, "DIBS_DASHBOARD_PASSWORD") if options.user is not None else None
     if options.user is not None and password is None:
         raise BadOption("--user needs a password: --password FILE, or $DIBS_DASHBOARD_PASSWORD.")
-    return Access(token=token, user=options.user, password=password)
+    return Access(token=token, user=options.user, password=password, user_header=options.user_header)
 
 
 def _read_secret(path: Path | None, variable: str) -> str | None:

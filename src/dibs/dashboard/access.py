@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import secrets
 import time
 from collections.abc import Mapping
@@ -30,6 +31,18 @@ def _check_text(name: str, text: object) -> None:
         raise BadOption(f"The {name} has {len(text)} characters; the limit is {_LONGEST_SECRET}.")
 
 
+def _check_header(name: str, *, has_token: bool) -> None:
+    if not re.fullmatch("[A-Za-z0-9_-]+", name):
+        raise BadOption("--user-header must be the name of a header, such as X-Forwarded-User.")
+    if name.lower() in {"authorization", "proxy-authorization", "cookie"}:
+        raise BadOption(f"--user-header {name} would write a secret to the audit. Name the header with the user.")
+    if not has_token:
+        raise BadOption(
+            "--user-header needs --token, because any client can send a header. The proxy must send the token as "
+            "'Authorization: Bearer TOKEN'."
+        )
+
+
 class Access:
     """What somebody has to know to look. Without a secret everybody may who can reach the dashboard.
 
@@ -37,12 +50,20 @@ class Access:
         token: a secret that lets in by itself.
         user: with a password, instead.
         password: theirs.
+        user_header: the header in which a proxy that sends the token names the user.
 
     Raises:
-        BadOption: a secret is too short or too long, or a user has no password.
+        BadOption: a secret is too short or too long, a user has no password, or `user_header` is invalid.
     """
 
-    def __init__(self, *, token: str | None = None, user: str | None = None, password: str | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        token: str | None = None,
+        user: str | None = None,
+        password: str | None = None,
+        user_header: str | None = None,
+    ) -> None:
         for name, text in (("token", token), ("user", user), ("password", password)):
             _check_text(name, text)
         if token is not None and user is not None:
@@ -56,7 +77,10 @@ class Access:
         secret = token if token is not None else password
         if secret is not None and not trimmed(secret):
             raise BadOption("The token or password contains only blanks.")
+        if user_header is not None:
+            _check_header(user_header, has_token=token is not None)
         self.user = user
+        self.user_header = user_header and user_header.lower()
         self._secret = secret
         login = f"{user or ''}\n{secret or ''}".encode("utf-8", "surrogatepass")
         # Slow on purpose: whoever gets hold of a cookie must not find the password behind it by trying.
@@ -82,11 +106,20 @@ class Access:
         """Tell whether a request may look: by its cookie, or (for programs) by the token as its bearer."""
         if not self.is_guarded:
             return True
-        if authorization is not None and self.user is None and authorization[:7].lower() == "bearer ":
-            return self.knows("", authorization[7:].strip())
+        if (token := self._bearer(authorization)) is not None:
+            return self.knows("", token)
         body, _, signature = (session or "").rpartition(".")
         until = body.partition(".")[0]
         return _equal(signature, self._sign(body)) and until.isdecimal() and int(until) > time.time()
+
+    def has_token(self, authorization: str | None) -> bool:
+        """Tell whether a request carries the token itself. Only then does its `user_header` count."""
+        return (token := self._bearer(authorization)) is not None and self.knows("", token)
+
+    def _bearer(self, authorization: str | None) -> str | None:
+        if authorization is not None and self.user is None and authorization[:7].lower() == "bearer ":
+            return authorization[7:].strip()
+        return None
 
     def _sign(self, body: str) -> str:
         return hmac.new(self._key, body.encode("utf-8", "replace"), "sha256").hexdigest()

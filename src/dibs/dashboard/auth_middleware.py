@@ -130,13 +130,33 @@ class AuthMiddleware:
         if inner.startswith(_OPEN):
             return None
         if self._access.admits(self._cookies.session(request), request.headers.get("authorization")):
-            return None
+            return self._identify(request)
         wants_page = request.method == "GET" and "text/html" in request.headers.get("accept", "")
         if not wants_page:
             return self._refuse(request, 401, "Log in first: your session is missing or has expired.")
         where = inner + (f"?{request.url.query}" if request.url.query else "")
         root = request.scope.get("root_path", "").rstrip("/")
         return RedirectResponse(f"{root}/login?back={quote(where, safe='/')}", 303)
+
+    def _identify(self, request: Request) -> Response | None:
+        """Put an admitted user's verified name into the scope, or return the response that rejects the request."""
+        access = self._access
+        if access.user is not None:
+            request.scope["dibs.user"] = access.user
+        elif access.user_header and access.has_token(request.headers.get("authorization")):
+            names = request.headers.getlist(access.user_header)
+            if len(names) > 1:
+                return self._refuse(request, 400, f"{access.user_header} came twice. The proxy must overwrite it.")
+            request.scope["dibs.user"] = _decoded(names[0]).strip() or None if names else None
+        return None
+
+
+def _decoded(value: str) -> str:
+    """Return a header's value as UTF-8, which proxies send. Starlette reads it as Latin-1."""
+    try:
+        return value.encode("latin-1").decode()
+    except UnicodeError:
+        return value
 
 
 def _caching(inner: str, status: int) -> str:

@@ -12,6 +12,7 @@ import uvicorn
 
 from dibs.dashboard.access import Access, is_loopback
 from dibs.dashboard.mount import make_site
+from dibs.dashboard.root_path import below
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.watch import VIEWERS
 from dibs.errors import BadOption
@@ -38,11 +39,12 @@ class DashboardServer:
         read_only: bool,
         hide_arguments: bool,
         target: Target,
+        root_path: str = "",
     ) -> None:
         """Listen, so that a port that is taken is known before anything else.
 
         Raises:
-            BadOption: everybody who reaches the address could look.
+            BadOption: everybody who reaches the address could look, or `root_path` is invalid.
             OSError: it can't be listened on; the text says why.
         """
         is_local = is_loopback(f"[{host}]" if ":" in host else host)
@@ -59,6 +61,7 @@ class DashboardServer:
             is_local=is_local and not access.is_guarded,
             target=target,
         )
+        self._app = below(root_path, self._site.app)
         self._socket = _listen(host, port)
         shown = f"[{host}]" if ":" in host else host
         self.address = f"http://{shown}:{self._socket.getsockname()[1]}/"
@@ -66,7 +69,7 @@ class DashboardServer:
     def serve(self) -> None:
         """Answer requests until SIGINT or SIGTERM."""
         config = uvicorn.Config(
-            self._site.app,
+            self._app,
             ws="none",
             access_log=False,  # addresses have job ids and the names of tasks in them
             log_level="error",  # who sends garbage gets 400, and no line of the log

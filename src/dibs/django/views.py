@@ -67,6 +67,8 @@ def _scope(request: Any, page: str) -> dict[str, Any]:
         "type": "http",
         "method": request.method,
         "scheme": request.scheme,
+        "client": (address, 0) if (address := request.META.get("REMOTE_ADDR")) else None,
+        "dibs.user": str(request.user.get_username()),
         "root_path": root,
         "path": f"{root}/{page}",
         "query_string": request.GET.urlencode().encode(),
