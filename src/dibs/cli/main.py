@@ -82,6 +82,7 @@ _COMMANDS = (
     "purge",
     "schedules",
     "limits",
+    "audit",
     "doctor",
     "schema",
     "move",
