@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from dibs.app import Dibs
+from dibs.client import audit
 from dibs.errors import DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
@@ -116,7 +117,8 @@ class Poller:
             self._tags = request
             return True
         try:
-            self._say(OperationResult(carry_out(self._app, request)))
+            with audit.acting("top"):
+                self._say(OperationResult(carry_out(self._app, request)))
         except DibsError as error:
             self._say(OperationResult(f"could not {request.verb} {request.name}: {one_line(str(error))}"))
         return True
@@ -136,7 +138,7 @@ def carry_out(app: Dibs, operation: Operation) -> str:
             app.control.resume(operation.target)
             return f"resumed {operation.name}"
         case "cancel":
-            return f"cancel {operation.name}: {app.broker.cancel([operation.target])[operation.target]}"
+            return f"cancel {operation.name}: {audit.cancel(app.broker, [operation.target])[operation.target]}"
         case "replay":
             count = app.control.replay(operation.target, queue=operation.queue)
             return f"replayed {operation.name}" if count else f"{operation.name} is no longer a dead letter"
