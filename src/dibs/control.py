@@ -20,6 +20,7 @@ from dibs.process.threads import in_thread
 if TYPE_CHECKING:
     from dibs.job import Job
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Forecast
     from dibs.ledger.stack import JobStack
 
@@ -87,6 +88,31 @@ class Control:
 
         return read_stack(self._app.broker, self._app.job(id).info())
 
+    def errors(
+        self,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        task: str | None = None,
+        error: str | None = None,
+        limit: int | None = 50,
+    ) -> ErrorReport:
+        """Return the dead jobs and failed runs of a range of time in groups, the largest first.
+
+        Args:
+            since, until: an aware datetime, or an age as seconds or a timedelta. Default: 24 hours, up to now.
+            task: only this task, by its full name.
+            error: only the group with this id.
+            limit: the most groups to return; None for all.
+
+        Raises:
+            BadOption: an argument is invalid.
+        """
+        from dibs.client.errors import find_errors  # noqa: PLC0415 -- keeps `import dibs` light
+
+        ledger = None if self._is_empty() else self._app.broker.ledger
+        return find_errors(ledger, since, until, task=task, error=error, limit=limit)
+
     def dead(
         self,
         *ids: str | Iterable[str],
@@ -101,8 +127,8 @@ class Control:
             limit: the most letters to return; None for all.
             after: the id of the last letter of the previous call. Requires `queue`. If that letter is gone, the
                 list starts again.
-            filters: `queue`, `task`, `tags` and `reason` as in `app.jobs`. `older` and `newer` (or `since`) refer to
-                the time of death, and take an aware datetime or an age as seconds or a timedelta.
+            filters: `queue`, `task`, `tags`, `reason` and `error` as in `app.jobs`. `older` and `newer` (or `since`)
+                refer to the time of death, and take an aware datetime or an age as seconds or a timedelta.
 
         Raises:
             BadOption: an id or a filter is invalid.
@@ -194,6 +220,18 @@ class Control:
     async def astack(self, id: str) -> JobStack:  # noqa: A002
         """Call `stack` without blocking the event loop."""
         return await in_thread(self.stack, id)
+
+    async def aerrors(
+        self,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        task: str | None = None,
+        error: str | None = None,
+        limit: int | None = 50,
+    ) -> ErrorReport:
+        """Call `errors` without blocking the event loop."""
+        return await in_thread(self.errors, since=since, until=until, task=task, error=error, limit=limit)
 
     async def adead(
         self,

@@ -78,6 +78,7 @@ _COMMANDS = (
     "result",
     "cancel",
     "pause",
+    "errors",
     "dead",
     "purge",
     "schedules",

@@ -13,7 +13,11 @@ if TYPE_CHECKING:
     from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.periods import Window
+    from dibs.model.error_groups import LetterGroup
+    from dibs.model.selection import Selection
 
 
 class Ledger(Protocol):
@@ -118,6 +122,20 @@ class Ledger(Protocol):
         """Return the statistics by minute and queue, oldest first, starting with the minute that contains `since`.
 
         The cost grows with the number of minutes and queues, not of jobs. The data goes back a few hours at most.
+        """
+        ...
+
+    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
+        """Return the `limit` largest groups of errors in the window, without their releases.
+
+        `task` and `error` select a task's groups or one group. Held by `tests/conformance/test_errors.py`.
+        """
+        ...
+
+    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
+        """Return the groups of a queue's selected dead letters. The selection must have no ids and no tags.
+
+        Only with `is_ledger_exact` is this the same as grouping `Broker.dead_causes`, which takes far longer.
         """
         ...
 

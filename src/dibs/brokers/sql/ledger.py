@@ -23,7 +23,11 @@ from dibs.ledger.statistics import Failure, Minute, PastRuns
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.periods import Window
+    from dibs.model.error_groups import LetterGroup
+    from dibs.model.selection import Selection
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = """
@@ -175,6 +179,23 @@ class SqlLedger:
         with self._engine.snapshot() as connection:
             hidden = self._ownership.foreign_queues(connection)
             return history.minutes(connection, since, prefix=self._prefix, hidden=hidden)
+
+    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
+        """Return the largest groups of errors in the window. See `Ledger.errors`."""
+        from dibs.brokers.tables.errors import report  # noqa: PLC0415 -- only operators need it
+
+        with self._engine.snapshot() as connection:
+            hidden, now = self._ownership.foreign_queues(connection), self._engine.now()
+            return report(
+                connection, window, task=task, error=error, limit=limit, now=now, prefix=self._prefix, hidden=hidden
+            )
+
+    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
+        """Return the groups of a queue's selected dead letters. See `Ledger.letter_groups`."""
+        from dibs.brokers.tables.letters import summarize  # noqa: PLC0415 -- only operators need it
+
+        with self._engine.snapshot() as connection:
+            return summarize(connection, self._prefix + queue, selection)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""

@@ -229,10 +229,7 @@ class Transaction:
         if settlement.fan_outs:
             self._fan_out(settlement.fan_outs)
         uncounted = self._jobs.tally(connection, settlement.sums)
-        if settlement.runs:
-            runs.add(connection, settlement.runs)
-        if settlement.logs:
-            runs.store_logs(connection, settlement.logs)
+        self._store_history(settlement)
         self._end(settlement.ended, deleted=settlement.forgotten, outcomes=outcomes)
         if settlement.may_have_cancels:
             self._apply_cancels(delivery.message.id for delivery, _ in outcomes)
@@ -293,6 +290,7 @@ class Transaction:
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
         pruning.forget_notes(self._connection, ids)
+        pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._line_up([queue] * len(ids), ids, origin="death")
         self._advance(self._flows().replay(ids))
         return len(ids)
@@ -301,6 +299,7 @@ class Transaction:
         """Delete dead letters, and return their number. They ended when they died."""
         self._jobs.lock_flows(self._connection, None)
         ids = self._jobs.drop(self._connection, places)
+        pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._end([], deleted=ids)
         self._advance(self._flows().drop(ids))
         return len(ids)
@@ -338,6 +337,7 @@ class Transaction:
     def delete_moved(self, seqs: Sequence[int]) -> tuple[int, list[str]]:
         """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
         moved = self._jobs.delete_moved(self._connection, seqs)
+        pruning.forget_letters(self._connection, [job.seq for job in moved])
         ids = [job.id for job in moved]
         self._end(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), deleted=ids)
         return len(ids), list(self._apply_cancels(ids))
@@ -400,6 +400,17 @@ class Transaction:
             self._jobs.gate.paces.pause(self._connection, pauses, self._jobs.now(), self._prefix)
         if leaving:
             self.leave_orders(leaving)
+
+    def _store_history(self, settlement: Settlement) -> None:
+        """Store the earlier runs, the logs and the failures of a batch."""
+        if settlement.runs:
+            runs.add(self._connection, settlement.runs)
+        if settlement.logs:
+            runs.store_logs(self._connection, settlement.logs)
+        if settlement.failed:
+            from dibs.brokers.sql import failures  # noqa: PLC0415 -- producers do not need it
+
+            failures.record(self._connection, settlement.failed, prefix=self._prefix, now=self._jobs.now())
 
     def _remove_worker(self, worker: int) -> bool:
         """Remove a worker, whose terms then no longer count. False: another process has removed it."""

@@ -70,6 +70,9 @@ IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM jso
 
 #: The headers that may be shown and searched.
 HEADERS = "CASE WHEN private = 0 THEN headers END"
+#: The error by which a dead letter is grouped, and its stored group or NULL. See `brokers.tables.letters`.
+LETTER_ERROR = "CASE WHEN private = 0 THEN coalesce(death_error, '') ELSE '' END"
+LETTER_GROUP = "(SELECT error_group FROM dibs_letters WHERE letter = seq AND died = ended)"
 
 
 class _Summary(msgspec.Struct, gc=False):
@@ -125,6 +128,8 @@ FITS = f"""
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
+AND (CAST(:error AS TEXT) IS NULL
+     OR CASE WHEN state = 3 THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
 AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) BETWEEN :since AND :last
      OR started BETWEEN :since AND :last OR ended BETWEEN :since AND :last)
 """
@@ -256,12 +261,16 @@ def jobs(
     """
     deadline = time.monotonic() + budget
     now = now_ms() if now is None else now
+    if selection.error is not None:
+        asked = _SELECTABLE if selection.statuses is None else selection.statuses
+        selection = msgspec.structs.replace(selection, statuses=frozenset(asked) - {"done", "cancelled"})
     statuses = selection.statuses
     wanted = {
         "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
         **scope(prefix, hidden),
         "task": selection.task,
         "reason": selection.reason,
+        "error": selection.error,
         "since": selection.since if selection.until is None else selection.since or 0,
         "last": _END if selection.until is None else selection.until - 1,
         "now": now,
@@ -273,7 +282,10 @@ def jobs(
             return Page([], None)  # otherwise a typo in its name would cost a scan of all jobs
     found: list[int] = []
     position, is_cut = 0, False
-    for position, seq in _candidates(connection, wanted, selection, has_tasks=has_tasks):  # noqa: B007 -- the cursor
+    candidates = _candidates(connection, wanted, selection, has_tasks=has_tasks)
+    if selection.error is not None:
+        candidates = _in_group(connection, candidates, selection.error, now)
+    for position, seq in candidates:  # noqa: B007 -- the cursor
         if seq is not None:
             found.append(seq)
             if len(found) == limit:
@@ -361,6 +373,16 @@ def _candidates(
         yield from connection.execute(FITTING_AMONG, wanted | {"seqs": json.dumps(batch)})
         if batch[-1] != few[-1]:
             yield batch[-1], None
+
+
+def _in_group(
+    connection: Connection, candidates: Iterator[tuple[int, int | None]], group: str, now: int
+) -> Iterator[tuple[int, int | None]]:
+    """Check the candidates' errors, which `FITS` cannot do for a job without a stored group."""
+    while batch := list(islice(candidates, _SCANNED_AT_ONCE)):
+        rows = connection.execute(BY_SEQ, (json.dumps([seq for _, seq in batch if seq is not None]),)).fetchall()
+        fit = {row.seq for row in starmap(_Summary, rows) if _to_info(row, now=now, prefix="").error_group == group}
+        yield from ((position, seq if seq in fit else None) for position, seq in batch)
 
 
 def _scan(connection: Connection, statement: str, wanted: dict[str, Any]) -> Iterator[tuple[int, int | None]]:

@@ -178,6 +178,42 @@ ADDITIONS = {
         ) STRICT, WITHOUT ROWID""",
     "dibs_timers_wake": "CREATE INDEX dibs_timers_wake ON dibs_timers (of_queue, wake)",
     "dibs_timers_since": "CREATE INDEX dibs_timers_since ON dibs_timers (of_queue, since)",
+    "dibs_errors": """
+        CREATE TABLE dibs_errors (       -- the groups of errors
+            namespace TEXT NOT NULL,
+            id        TEXT NOT NULL,
+            task      TEXT,
+            reason    TEXT NOT NULL,
+            exception TEXT,
+            file      TEXT,
+            function  TEXT,
+            line      TEXT,
+            queue     TEXT NOT NULL,     -- these three of an example
+            job       TEXT NOT NULL,
+            message   TEXT,
+            began     INTEGER NOT NULL,  -- its first and its last failure
+            seen      INTEGER NOT NULL
+        ) STRICT""",
+    "dibs_errors_by_id": "CREATE UNIQUE INDEX dibs_errors_by_id ON dibs_errors (namespace, id)",
+    "dibs_errors_seen": "CREATE INDEX dibs_errors_seen ON dibs_errors (seen)",
+    "dibs_error_counts": """
+        CREATE TABLE dibs_error_counts ( -- the failures of each group in each period
+            span     INTEGER NOT NULL,
+            start    INTEGER NOT NULL,
+            queue    TEXT NOT NULL,
+            id       TEXT NOT NULL,
+            dead     INTEGER NOT NULL,
+            retried  INTEGER NOT NULL,
+            earliest INTEGER NOT NULL,
+            latest   INTEGER NOT NULL,
+            PRIMARY KEY (span, start, queue, id)
+        ) STRICT, WITHOUT ROWID""",
+    "dibs_letters": """
+        CREATE TABLE dibs_letters (      -- the group of each dead letter
+            letter      INTEGER PRIMARY KEY,  -- its seq
+            died        INTEGER NOT NULL,
+            error_group TEXT NOT NULL
+        ) STRICT""",
     "dibs_order": """
         CREATE TABLE dibs_order (        -- the unfinished jobs of ordered keys
             limit_key TEXT NOT NULL,

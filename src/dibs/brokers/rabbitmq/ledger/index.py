@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import assert_never
 
-from dibs.brokers.rabbitmq.ledger import entries, indexfile, lostruns, merges, rows, statistics
+from dibs.brokers.rabbitmq.ledger import entries, failures, indexfile, lostruns, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.entries import (
     Acted,
     Awaiting,
@@ -294,6 +294,7 @@ class Index:
             job.apply_changes()
         ends = [(entry, books[job_id]) for job_id, entry in words if isinstance(entry, Ended)]
         statistics.count(self._connection, ends, now)
+        failures.count(self._connection, ends, now)
         self._store(books.values(), now)
 
     def _load(self, ids: Collection[str]) -> dict[str, JobHistory]:
@@ -346,6 +347,7 @@ class Index:
         many(_DELETE, deleted)
         many(_UPDATE, updated)
         many(_INSERT, inserted)
+        failures.group_letters(self._connection, jobs, [seq for (seq,) in deleted])
         if beside or plain:
             many(_PUT_BESIDE, beside)
             many(_DELETE_BESIDE, plain)

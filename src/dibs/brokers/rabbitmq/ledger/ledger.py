@@ -32,7 +32,11 @@ from dibs.process.closing import close_with
 if TYPE_CHECKING:
     from dibs.brokers.rabbitmq.ledger.follower import Follower
     from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
+    from dibs.ledger.periods import Window
+    from dibs.model.error_groups import LetterGroup
+    from dibs.model.selection import Selection
 
 #: For so many ms after an id was made its record may still be on its way.
 _LATE = 2000
@@ -244,6 +248,22 @@ class RabbitLedger:
         self.refresh()
         return self._follower().ask(lambda connection: history.minutes(connection, since))
 
+    def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
+        """Return the largest groups of errors in the window. See `Ledger.errors`."""
+        from dibs.brokers.tables.errors import report  # noqa: PLC0415 -- only operators need it
+
+        self.refresh()
+        return self._follower().ask(
+            lambda connection: report(_frozen(connection), window, task=task, error=error, limit=limit, now=now_ms())
+        )
+
+    def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
+        """Return the groups of the dead letters that the ledger has recorded. See `Ledger.letter_groups`."""
+        from dibs.brokers.tables.letters import summarize  # noqa: PLC0415 -- only operators need it
+
+        self.refresh()
+        return self._follower().ask(lambda connection: summarize(_frozen(connection), queue, selection))
+
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
         self.refresh()
@@ -340,6 +360,12 @@ def _weakly(callback: Callable[[str], None]) -> Callable[[str], None]:
     """Wrap the broker's callback so that an I/O thread that has it does not keep the broker alive."""
     reference = weakref.ref(callback)
     return lambda name: None if (alive := reference()) is None else alive(name)
+
+
+def _frozen(connection: sqlite3.Connection) -> sqlite3.Connection:
+    """Make all reads on this connection see the same state, until it is closed."""
+    connection.execute("BEGIN")
+    return connection
 
 
 def _look_up(
