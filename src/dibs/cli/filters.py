@@ -5,6 +5,7 @@ An unknown name is not an error: a script may ask for a task that has no jobs ye
 
 from __future__ import annotations
 
+import argparse
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -17,6 +18,11 @@ from dibs.text.spelling import describe_unknown, did_you_mean, full_task_name
 if TYPE_CHECKING:
     from dibs.app import Dibs
     from dibs.brokers.contract import Broker
+
+
+def add_error(parser: argparse.ArgumentParser) -> None:
+    """Add `--error`, which selects one group of errors."""
+    parser.add_argument("--error", metavar="ID", help="only this group of errors, as dibs errors shows it")
 
 
 def resolve_task(name: str, known: Collection[str]) -> str:

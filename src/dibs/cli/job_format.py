@@ -131,6 +131,7 @@ def as_page(
         "ended": _time(info.ended, now),
         "took": _took(info, now) if info.started else None,
         "worker": info.worker,
+        "group": info.error_group and f"{info.error_group} (for --error)",
         "cancel": None if info.cancel_asked is None else f"requested {age(info.cancel_asked, now)}",
         "progress": _progress(info.progress),
     }

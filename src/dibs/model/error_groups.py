@@ -71,9 +71,9 @@ def kind_of(task: str | None, reason: str | None, error: str | None) -> ErrorKin
     return _kind_of(task, reason, without_message(error))
 
 
-def message_of(error: str | None) -> str:
+def message_of(error: str | None) -> str | None:
     """Return the example that a group shows of an error: its exception and the start of its message."""
-    return _clip(gist(error or ""))
+    return _clip(gist(error or "")) or None
 
 
 def group_letters(causes: Iterable[Cause]) -> list[LetterGroup]:

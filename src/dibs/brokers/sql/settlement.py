@@ -82,6 +82,8 @@ class Settlement:
         #: The retried and the released jobs.
         self.returning: list[Message] = []
         self.runs: list[RunRow] = []
+        #: Each death and failed run: its delivery, its reason if it is a death, its visible error and its time.
+        self.failed: list[tuple[Delivery, str | None, str | None, int]] = []
         self.logs: list[tuple[str, Sequence[str]]] = []
         #: A private job is done or cancelled.
         self.has_private = False
@@ -120,6 +122,7 @@ class Settlement:
             case Dead(reason, error, crashes, run, follow_ups):
                 shown = None if is_private else error
                 self.ended.append(JobEnded(message.id, queue, "dead", message.headers, is_private, reason, shown))
+                self.failed.append((delivery, reason, shown, self._times(run)[1]))
                 self.follow_ups += follow_ups
                 self._keep_log(delivery, run)
                 self.buried.append((*self._times(run), reason, error, crashes, *delivery.receipt))
@@ -175,6 +178,7 @@ class Settlement:
         row.started, row.worker = run.started, self.worker
         attempt, error = delivery.message.attempt, None if message.is_private else message.error
         self.runs.append(RunRow(message.id, attempt, run.started, run.ended, self.worker, "retry", error))
+        self.failed.append((delivery, None, error, run.ended))
 
     def _fan_out(self, delivery: Delivery, outcome: FannedOut) -> None:
         message = delivery.message
