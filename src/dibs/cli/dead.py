@@ -28,7 +28,7 @@ from dibs.cli.arguments import (
     print_table,
     read_queue,
 )
-from dibs.cli.filters import resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
+from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
 from dibs.cli.formatting import read_span
 from dibs.client.search import DeadFilters, select_dead
 from dibs.client.terms import is_term, parse_terms
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from dibs.app import Dibs
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
-_TABLE_REST, _LEAST_ERROR = 25, 20
+_TABLE_REST, _LEAST_ERROR = 37, 20
 
 T = TypeVar("T")
 
@@ -69,8 +69,8 @@ _LIST = """\
 List the dead letters of a queue, oldest first. If there are more, the command
 for the next page is printed.
 
-Without a queue, count the dead letters of all queues by task, reason and
-exception type, and show the newest error of each group. A search by tag lists
+Without a queue, count the dead letters of all queues in the groups of dibs
+errors, and show the newest error of each. A search by tag or by --error lists
 the matching dead letters of all queues instead.
 
 A dead letter from another program may have no time of death. It then matches
@@ -79,8 +79,8 @@ neither --older nor --newer.
 _LIST_EPILOG = """\
 JSON output (an array):
   dead letters  the fields of dibs dead show
-  groups        queue, task, reason, exception, count, oldest, newest and error
-                of each
+  groups        group, queue, task, reason, exception, count, oldest, newest
+                and error of each; "group" is the id for --error
 """
 _SHOW_EPILOG = """\
 JSON output:
@@ -173,6 +173,7 @@ def _add_queue(parser: argparse.ArgumentParser) -> None:
 def _add_filters(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--task", help="only this task, by its full or short name")
     parser.add_argument("--reason", help="only this reason, such as failed, crashed or expired")
+    add_error(parser)
     parser.add_argument(
         "--older", type=read_span, metavar="AGE", help="only jobs that died more than AGE ago: 30s, 15m, 2h, 7d"
     )
@@ -202,6 +203,8 @@ def _filters(app: Dibs, options: argparse.Namespace, queues: list[str], terms: l
         warn_if_unknown("reason", options.reason, reasons)
     if options.reason is not None:
         filters["reason"] = options.reason
+    if options.error is not None:
+        filters["error"] = options.error
     if options.task is not None:
         filters["task"] = resolve_task(options.task, tasks)
     return filters
@@ -268,7 +271,7 @@ def list_dead(options: argparse.Namespace) -> int:
         if options.queue is not None:  # streamed, because the list may not fit in memory
             with closing(app.broker.each_dead(options.queue, select_dead((), filters), after=options.after)) as found:
                 _print_page(app, options, found, limit, filters)
-        elif options.terms:
+        elif options.terms or options.error is not None:
             _print_page(app, options, iter(app.control.dead(limit=limit + 1, **filters)), limit, filters)
         else:
             _summarize(app, options, queues, filters)
@@ -304,9 +307,20 @@ def _print_page(
         print(dead_letter_format.as_entry(last, now))
     if last is None:
         warn_of_tags(app, filters.get("tags", {}))
-        print("no matching dead letters" if options.terms else f"no dead letters in {visible(options.queue)}")
+        _warn_of_group(options)
+        is_search = options.terms or options.error is not None
+        print("no matching dead letters" if is_search else f"no dead letters in {visible(options.queue)}")
     elif next(found, None) is not None:
         print(f"There are more. {_next_page(options, filters, last.id)}", file=sys.stderr)
+
+
+def _warn_of_group(options: argparse.Namespace) -> None:
+    """Say where to look if `--error` has found no dead letter."""
+    from dibs.text.commands import command  # noqa: PLC0415
+
+    if options.error is not None:
+        errors = command("errors", app=options.app, url=options.url)
+        print(f"dibs: No matching dead letter is in the group {options.error}. See {errors}", file=sys.stderr)
 
 
 def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) -> str:
@@ -319,6 +333,7 @@ def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) ->
         after=after,
         task=filters.get("task"),
         reason=options.reason,
+        error=options.error,
         older=older,
         newer=newer,
         limit=options.limit,
@@ -328,7 +343,10 @@ def _next_page(options: argparse.Namespace, filters: DeadFilters, after: str) ->
 def _summarize(app: Dibs, options: argparse.Namespace, queues: list[str], filters: DeadFilters) -> None:
     rows, selection = [], select_dead((), filters)
     for queue in queues:
-        rows += dead_letter_format.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
+        if app.broker.capabilities.is_ledger_exact:
+            rows += dead_letter_format.as_summary(app.broker.ledger.letter_groups(queue, selection), queue)
+        else:
+            rows += dead_letter_format.summarize(_if_there(options, app.broker.dead_causes(queue, selection)), queue)
     if options.json:
         print_json([dead_letter_format.dated(row) for row in rows])
         return
@@ -369,11 +387,12 @@ def drop(options: argparse.Namespace) -> int:
 
 def _change(options: argparse.Namespace, verb: str) -> int:
     """Find the dead letters, ask, and change only those: more jobs may die before the user answers."""
-    has_filter = any(value is not None for value in (options.task, options.reason, options.older, options.newer))
+    given = (options.task, options.reason, options.error, options.older, options.newer)
+    has_filter = any(value is not None for value in given)
     if options.all == bool(options.ids or has_filter):
         raise UsageError(
-            "Select dead letters by id or filter (TAG=VALUE, --task, --reason, --older, --newer), or with --all"
-            + (", but not both." if options.all else ".")
+            "Select dead letters by id or filter (TAG=VALUE, --task, --reason, --error, --older, --newer), or with "
+            + ("--all, but not both." if options.all else "--all.")
         )
     with _open(options) as app:
         act = app.control.replay if verb == "replay" else app.control.drop
@@ -391,6 +410,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         counts = {queue: len(each) for queue, each in found.items() if each}
         if not counts:
             warn_of_tags(app, filters.get("tags", {}))
+            _warn_of_group(options)
         must_ask = counts and not (verb == "replay" and ids)
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import base64
 import datetime as dt
-import functools
-import re
 import shutil
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
@@ -13,18 +11,17 @@ from typing import TYPE_CHECKING, Any
 from dibs.cli.formatting import age, count, header_lines, iso, pretty, text_of
 from dibs.client.terms import format_tags
 from dibs.model.headers import user_headers
-from dibs.model.raised import gist, raised_in
+from dibs.model.raised import gist
 from dibs.text.escaping import visible
 
 if TYPE_CHECKING:
+    from dibs.model.error_groups import LetterGroup
     from dibs.outcome import Cause, DeadLetter
 
 #: The first fields of a detail page, in order.
 _HEAD = (
     "id", "queue", "task", "reason", "died", "worker", "attempts", "crashes", "enqueued", "priority", "content_type",
 )  # fmt: skip
-#: The start of a line that names an exception, up to its message.
-_NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
 
 
 def as_json(letter: DeadLetter) -> dict[str, Any]:
@@ -86,40 +83,32 @@ def _gist(error: str) -> str:
 
 
 def summarize(causes: Iterable[Cause], queue: str) -> list[dict[str, Any]]:
-    """Return one row per task, reason and exception type, with its count, its times and its newest error."""
-    rows: dict[tuple[str | None, str, str], dict[str, Any]] = {}
-    type_in = functools.lru_cache(1024)(lambda text: raised_in(text)[0])
-    for task, reason, error, died in causes:
-        exception = type_in(_without_message(error)) or type_in(error)
-        row = rows.get((task, reason, exception))
-        if row is None:
-            row = rows[task, reason, exception] = {
-                "queue": queue,
-                "task": task,
-                "reason": reason,
-                "exception": exception or None,
-                "count": 0,
-                "oldest": None,
-                "newest": None,
-            }
-        row["count"] += 1
-        if died is not None and (row["oldest"] is None or died < row["oldest"]):
-            row["oldest"] = died
-        if (died or 0) >= (row["newest"] or 0):
-            row["newest"], row["error"] = died, error
-    return sorted((row | {"error": _gist(row["error"])} for row in rows.values()), key=lambda row: -row["count"])
+    """Group these dead letters, and return the rows of `as_summary`."""
+    from dibs.model.error_groups import group_letters  # noqa: PLC0415
+
+    return as_summary(group_letters(causes), queue)
 
 
-def _without_message(error: str) -> str:
-    """Cut the last message off a traceback. Most tracebacks differ only there, and parsing each one is slow."""
-    found = _NAME_LINE.search(error, error.rfind('  File "') + 1)
-    if found is None or error.find("\n\n", found.end()) >= 0:  # a chained exception may follow
-        return error
-    return error[: found.end()]
+def as_summary(groups: Iterable[LetterGroup], queue: str) -> list[dict[str, Any]]:
+    """Return one row per group, the largest first, with its count, its times and its newest error."""
+    return [
+        {
+            "group": group.kind.id,
+            "queue": queue,
+            "task": group.kind.task,
+            "reason": group.kind.reason,
+            "exception": group.kind.exception,
+            "count": group.count,
+            "oldest": group.oldest,
+            "newest": group.newest,
+            "error": _gist(group.error),
+        }
+        for group in sorted(groups, key=lambda group: -group.count)
+    ]
 
 
 def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
-    """Format a row of `summarize` for a table. The error is truncated to `room` characters."""
+    """Format a row of `as_summary` for a table. The error is truncated to `room` characters."""
     error = row["error"] if len(row["error"]) <= room else row["error"][: room - 1] + "…"
     return {
         "queue": row["queue"],
@@ -127,10 +116,11 @@ def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
         "reason": row["reason"] or "-",
         "count": row["count"],
         "newest": age(row["newest"], now),
+        "group": row["group"],
         "error": error,
     }
 
 
 def dated(row: dict[str, Any]) -> dict[str, Any]:
-    """Format a row of `summarize` for JSON, with its times as text."""
+    """Format a row of `as_summary` for JSON, with its times as text."""
     return row | {name: iso(row[name], dt.UTC) for name in ("oldest", "newest")}

@@ -1,7 +1,7 @@
 """Reads, replays and drops the dead letters of a queue, in batches, so that other writers are not blocked.
 
 The index is ordered by the time of death, so a page after some letter, or of some hours, is found at once. Tasks,
-reasons and tags have no index and are read row by row.
+reasons, tags and groups of errors have no index and are read row by row.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import UsageError
 from dibs.ledger.job_info import BODY_BYTES
-from dibs.model.selection import Selection
+from dibs.model.selection import Selection, is_in_group
 from dibs.outcome import Cause, DeadLetter, cause_of
 
 #: The rows per read, and per write transaction.
@@ -31,20 +31,22 @@ _LETTERS_AT_ONCE = 50
 #: The largest stored integer, which is beyond every time and `seq`.
 _END = 2**63 - 1
 
-# Each of the next three queries returns a position, the job's id, whether task and reason match, and the headers.
+# Each of the next three queries returns a position, the job's id, whether task and reason match, the headers, and
+# the task, reason and error if the group must be computed.
 _CANDIDATE = f"""
 ended, seq, id,
 (CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason),
-CASE WHEN :tags > 0 THEN {queries.HEADERS} END
+CASE WHEN :tags > 0 THEN {queries.HEADERS} END,
+task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {queries.LETTER_ERROR} END
 """
 # Served by dibs_dead, in its order.
-_RANGE = """
+_RANGE = f"""
 FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
-AND +seq <= :last ORDER BY ended, seq LIMIT :limit
+AND +seq <= :last AND (CAST(:error AS TEXT) IS NULL OR coalesce({queries.LETTER_GROUP}, :error) = :error)
+ORDER BY ended, seq LIMIT :limit
 """
-_ERROR = "CASE WHEN private = 0 THEN coalesce(death_error, '') ELSE '' END"
 WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
-CAUSES = f"SELECT {_CANDIDATE}, task, coalesce(reason, ''), {_ERROR} {_RANGE}"
+CAUSES = f"SELECT {_CANDIDATE}, {queries.LETTER_ERROR} {_RANGE}"
 # Served by the index of the ids; the expressions rule out a scan of all dead letters.
 NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs
@@ -86,8 +88,8 @@ class DeadLetters:
             yield from map(cause_of, self.each(selection, after=None))
             return
         for found in self._windows(CAUSES, self._parameters(selection, (-1, -1))):
-            for died, _, _, fits, headers, task, reason, error in found:
-                if fits and tags.match(selection.tags, headers):
+            for died, _, _, fits, headers, task, reason, _, error in found:
+                if fits and _fits(selection, headers, task, reason, error):
                     yield task, reason, error, queries.read_time(died)
 
     def replay(self, selection: Selection) -> int:
@@ -149,8 +151,8 @@ class DeadLetters:
         for found in self._windows(WINDOW, parameters) if ids is None else self._named(parameters, list(ids)):
             places = [
                 (seq, job_id)
-                for _, seq, job_id, fits, headers in found
-                if fits and tags.match(selection.tags, headers)
+                for _, seq, job_id, fits, headers, task, reason, error in found
+                if fits and _fits(selection, headers, task, reason, error)
             ]
             if places:
                 yield places
@@ -162,6 +164,7 @@ class DeadLetters:
             "queue": self._queue,
             "task": selection.task,
             "reason": selection.reason,
+            "error": selection.error,
             "tags": len(selection.tags),
             "before": _bounded(selection.died_before, _END),
             "ended": ended,
@@ -192,6 +195,12 @@ class DeadLetters:
                 found += connection.execute(NAMED, parameters | {"ids": part}).fetchall()
         found.sort()
         yield from (found[first : first + BATCH] for first in range(0, len(found), BATCH))
+
+
+def _fits(selection: Selection, headers: str | None, task: str | None, reason: str, error: str | None) -> bool:
+    """Check the conditions that a query cannot."""
+    group = selection.error
+    return tags.match(selection.tags, headers) and (group is None or is_in_group(group, task, reason, error))
 
 
 def _bounded(time: int | None, default: int) -> int:
