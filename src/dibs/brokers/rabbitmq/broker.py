@@ -254,8 +254,8 @@ class RabbitBroker:
     def record_action(self, record: AuditRecord) -> None:
         """See `Broker.record_action`."""
         self._record(Acted(msgspec.json.encode(record)))
-        if self._has_ledger and not self._producer().flush_ledger():
-            raise BrokerUnavailable(f"{self.location} has not confirmed the record.")
+        if self._has_ledger:
+            self._producer().confirm_ledger(self._timeout)
 
     @property
     def gate(self) -> RabbitGate:

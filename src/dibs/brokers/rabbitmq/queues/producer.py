@@ -184,6 +184,15 @@ class Producer:
                 self.link.block(is_told.wait, _JOURNAL_TIMEOUT)
         return is_told.is_set()
 
+    def confirm_ledger(self, timeout: float) -> None:
+        """Wait until the ledger has the records written so far, or raise `BrokerBusy` or `BrokerUnavailable`."""
+        deadline = time.monotonic() + timeout
+        while not self.flush_ledger():
+            if (alarm := self._alarm) is not None:
+                raise BrokerBusy(str(alarm))
+            if not self.link.is_alive or self.link.trouble is not None or time.monotonic() >= deadline:
+                raise BrokerUnavailable(f"The ledger at {self.link.location} has not confirmed the record.")
+
     def close(self) -> None:
         """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
         self.flush_ledger()
