@@ -15,6 +15,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 
+from dibs.client.audit import acting
 from dibs.client.terms import is_term
 from dibs.dashboard.access import Access, refusal
 from dibs.dashboard.actions import ACTIONS, Confirmation, Form, said
@@ -187,7 +188,9 @@ class Site:
             question = await self._in_thread(lambda: ask(self._source, form))
             form = Form({**form.fields, **{name: [str(value)] for name, value in question.about.items()}})
             return self._ask(request, form, question, action.verb)
-        count = await self._in_thread(lambda: action.act(self._source, form))
+        origin = request.client.host if request.client else None
+        actor = acting("dashboard", user=request.scope.get("dibs.user"), origin=origin)
+        count = await self._in_thread(actor(lambda: action.act(self._source, form)))
         self._source.forget()
         back = _back(form)
         more = urlencode({"did": name, "n": count})

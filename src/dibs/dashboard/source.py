@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Unpack
 import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer
+from dibs.client import audit
 from dibs.client.flow_place import FlowPlace, read_place
 from dibs.client.limits import read_limits
 from dibs.client.schedules import Schedules
@@ -238,7 +239,7 @@ class DataSource:
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""
-        return self.broker.cancel(ids)
+        return audit.cancel(self.broker, ids)
 
     def dead_before(self, queue: str, filters: DeadFilters, time: int) -> frozenset[str]:
         """Return the ids of the matching dead letters that died before `time` (ms since 1970) or have no time.
