@@ -23,6 +23,7 @@ _EPILOG = """\
 JSON output (an array; times are milliseconds since 1970):
   worker, host, pid     "worker" is host:pid
   version, app          the version of dibs, and module:app
+  release               the worker's DIBS_RELEASE, or null
   started, at           the times of the start and of this report
   queues, tasks, slots  "tasks" is null if the worker does not report them
   ended                 runs by outcome: done, retry, dead, cancelled
@@ -56,7 +57,10 @@ def run(options: argparse.Namespace) -> int:
         return 0
     now = time.time()
     print(location)
-    print_table([_row(worker, now) for worker in workers], "no workers")
+    rows = [_row(worker, now) for worker in workers]
+    if any(worker.release for worker in workers):
+        rows = [row | {"release": worker.release} for row, worker in zip(rows, workers, strict=True)]
+    print_table(rows, "no workers")
     for worker in workers:
         for error in worker.errors.values():
             print(visible(f"{worker.worker}: {error}"))

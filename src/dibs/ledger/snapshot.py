@@ -46,6 +46,8 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     #: The version of dibs.
     version: str
     app: str
+    #: The value of `DIBS_RELEASE`. None if it is not set, or for an older worker.
+    release: str | None = None
     started: int
     #: The time of this report.
     at: int

@@ -96,6 +96,10 @@ class TaskSums(msgspec.Struct, array_like=True, gc=False):
         return None
 
 
+#: The sums of each task, by the start of a minute or of a chart's column.
+SumsByStart = dict[int, dict[str, TaskSums]]
+
+
 def add_sums(totals: dict[str, TaskSums], more: dict[str, TaskSums]) -> None:
     """Add the sums of each task in `more` to `totals`, which shares no value with `more` afterwards."""
     for task, sums in more.items():

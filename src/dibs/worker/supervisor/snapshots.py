@@ -24,6 +24,8 @@ from dibs.worker.supervisor.slots import Slots
 _INTERVAL, _SETTLED = 1.0, 0.05
 #: The maximum number of jobs per executor that a snapshot lists.
 _MOST_RUNNING = 100
+#: The characters of `DIBS_RELEASE` that are reported.
+_LONGEST_RELEASE = 200
 #: The kinds of outcomes that are counted, as the snapshot names them.
 _KINDS: dict[str, type[Outcome]] = {"done": Done, "retry": RetryIn, "dead": Dead, "cancelled": Cancelled}
 
@@ -38,6 +40,7 @@ class SnapshotPublisher:
         self._collector = collector
         self._started = now_ms()
         self._host = socket.gethostname()
+        self._release = _read_release()
         self._shown = -math.inf
         #: When the next snapshot is due. None if no change has been noticed since the last one.
         self._due: float | None = -math.inf
@@ -74,6 +77,7 @@ class SnapshotPublisher:
             pid=os.getpid(),
             version=VERSION,
             app=self._options.app,
+            release=self._release,
             started=self._started,
             at=now_ms(),
             queues=list(self._client.queues),
@@ -107,6 +111,11 @@ class SnapshotPublisher:
             ],
             held=len(child.running),
         )
+
+
+def _read_release() -> str | None:
+    release = os.environ.get("DIBS_RELEASE", "").strip()[:_LONGEST_RELEASE]
+    return release.encode(errors="replace").decode() or None  # the environment may have bytes that are not text
 
 
 def _state(child: Child) -> str:

@@ -1,0 +1,123 @@
+"""`dibs tasks`: show which tasks took the run time."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from dibs.cli.arguments import add_broker, add_json, add_range, open_app, print_json, print_table, typed_range
+from dibs.cli.formatting import clock, count, span
+from dibs.text.commands import command
+from dibs.text.escaping import visible
+
+if TYPE_CHECKING:
+    from dibs.ledger.task_sums import TaskReport, TaskStats
+    from dibs.model.ranges import Range
+
+_DESCRIPTION = """\
+Show the runs of each task in a range of time, the largest run time first.
+"change" compares a task's run time with the period of the same length before.
+The range is rounded outwards: to minutes for the last two days, and to hours
+for the last thirty. A run is counted a few seconds after it has ended.
+"""
+_EPILOG = """\
+JSON output (an object; times are milliseconds since 1970, durations are
+milliseconds):
+  start, end            the range after rounding
+  before                the start of the period before; null if it is too old
+  tasks                 task, runs, failed, ran, share, median, p95 of each
+  tasks[].before        the same for the period before, or null
+  tasks[].change        0.5 is 50 % more run time than before; or null
+  releases              name, at and is_return of each value of DIBS_RELEASE
+  missing               runs that no task's figures include
+"""
+#: The default length of the range, in seconds.
+_DEFAULT = 3600
+#: The tasks and the releases that are printed without `--all`.
+_MOST_TASKS, _MOST_RELEASES = 30, 10
+
+
+def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the command to the command line."""
+    parser = commands.add_parser(
+        "tasks", help="show run times and failures by task", description=_DESCRIPTION, epilog=_EPILOG
+    )
+    add_range(parser, "an hour before the end")
+    parser.add_argument("--all", action="store_true", help=f"list every task, not only the first {_MOST_TASKS}")
+    add_broker(parser)
+    add_json(parser)
+    parser.set_defaults(run=run)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print the table."""
+    import msgspec  # noqa: PLC0415
+
+    asked = typed_range(options, _DEFAULT)
+    with open_app(options) as app:
+        report = app.control.tasks(since=asked.since, until=asked.until)
+        location = app.broker.location
+    if options.json:
+        print_json(msgspec.to_builtins(report))
+        return 0
+    print(location)
+    if report.start == report.end:
+        print(f"No sums {asked.describe()}: they are kept for 30 days.")
+        return 0
+    shown = asked._replace(start=report.start, end=report.end)
+    print(f"Runs {shown.describe()}")
+    if report.start > asked.start:
+        print("The range starts later than asked, because sums are kept for 30 days.")
+    tasks = report.tasks if options.all else report.tasks[:_MOST_TASKS]
+    print_table([_row(stats, report) for stats in tasks], "No run has ended in this range.")
+    for line in (*_remarks(report, options), *_next_steps(report, shown, options)):
+        print(line)
+    return 0
+
+
+def _row(stats: TaskStats, report: TaskReport) -> dict[str, Any]:
+    is_new = stats.before is None and report.before is not None
+    return {
+        "task": stats.task,
+        "runs": stats.runs,
+        "failed": stats.failed,
+        "time": span(stats.ran),
+        "share": f"{stats.share:.0%}",
+        "change": "new" if is_new else None if stats.change is None else f"{round(stats.change * 100):+}%",
+        "median": span(stats.median),
+        "p95": span(stats.p95),
+        "p95 before": None if stats.before is None else span(stats.before.p95),
+    }
+
+
+def _remarks(report: TaskReport, options: argparse.Namespace) -> Iterator[str]:
+    if not options.all and (more := len(report.tasks) - _MOST_TASKS) > 0:
+        yield f"{count(more, 'more task is', 'more tasks are')} listed with --all."
+    releases = report.releases if options.all else report.releases[-_MOST_RELEASES:]
+    if more := len(report.releases) - len(releases):
+        yield f"{count(more, 'earlier release is', 'earlier releases are')} listed with --all."
+    for release in releases:
+        verb = "returned" if release.is_return else "started"
+        yield f"Release {' '.join(visible(release.name).split())} {verb} at {clock(release.at).partition('.')[0]}."
+    if report.missing:
+        yield (
+            f"At least {count(report.missing, 'run is', 'runs are')} missing. Workers of dibs 0.2.0 or earlier keep "
+            "no sums by task, and a killed worker loses those of its last seconds."
+        )
+
+
+def _next_steps(report: TaskReport, shown: Range, options: argparse.Namespace) -> Iterator[str]:
+    from dibs.ledger.task_sums import OTHER  # noqa: PLC0415
+
+    broker = {"app": options.app, "url": options.url}
+    start, end = shown.as_typed()
+    within = {"from": start, "to": end if options.end else None, **broker}
+    if not report.tasks:
+        yield f"Look further back: {command('tasks', **{'from': '30d'}, **broker)}"
+        yield f"See whether workers run: {command('status', **broker)}"
+        return
+    if (first := report.tasks[0]).runs and first.task != OTHER:
+        yield f"List the first task's jobs: {command('jobs', task=first.task, **within)}"
+    if any(stats.failed for stats in report.tasks):
+        yield f"See what failed: {command('errors', **within)}"
