@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Forecast
     from dibs.ledger.stack import JobStack
+    from dibs.ledger.task_sums import TaskReport
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -112,6 +113,17 @@ class Control:
 
         ledger = None if self._is_empty() else self._app.broker.ledger
         return find_errors(ledger, since, until, task=task, error=error, limit=limit)
+
+    def tasks(self, *, since: Moment | None = None, until: Moment | None = None) -> TaskReport:
+        """Return the runs, failures and run time of each task, and the releases in that time.
+
+        Args:
+            since, until: an aware datetime, or an age as seconds or a timedelta. The default is the last hour. The
+                range is rounded outwards, and reaches back 30 days at most.
+        """
+        from dibs.client.task_report import report_tasks  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return report_tasks(None if self._is_empty() else self._app.broker.ledger, since, until)
 
     def dead(
         self,
@@ -232,6 +244,10 @@ class Control:
     ) -> ErrorReport:
         """Call `errors` without blocking the event loop."""
         return await in_thread(self.errors, since=since, until=until, task=task, error=error, limit=limit)
+
+    async def atasks(self, *, since: Moment | None = None, until: Moment | None = None) -> TaskReport:
+        """Call `tasks` without blocking the event loop."""
+        return await in_thread(self.tasks, since=since, until=until)
 
     async def adead(
         self,

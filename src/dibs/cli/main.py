@@ -59,6 +59,7 @@ exit codes:
 environment:
   DIBS_URL                 the broker, unless --url or the app names one
   DIBS_APP                 the app as module:app, unless the command names one
+  DIBS_RELEASE             your application's version, which a worker reports
   DIBS_DASHBOARD_TOKEN     the token for dibs dashboard
   DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
 """
@@ -72,6 +73,7 @@ _COMMANDS = (
     "top",
     "queues",
     "workers",
+    "tasks",
     "jobs",
     "job",
     "stack",

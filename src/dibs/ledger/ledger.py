@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
     from dibs.ledger.periods import Window
+    from dibs.ledger.releases import Release
+    from dibs.ledger.task_sums import SumsByStart
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
@@ -121,7 +123,7 @@ class Ledger(Protocol):
     def minutes(self, since: int) -> list[Minute]:
         """Return the statistics by minute and queue, oldest first, starting with the minute that contains `since`.
 
-        The cost grows with the number of minutes and queues, not of jobs. The data goes back a few hours at most.
+        The cost grows with the number of minutes and queues, not of jobs. The data goes back two days at most.
         """
         ...
 
@@ -137,6 +139,24 @@ class Ledger(Protocol):
 
         Only with `is_ledger_exact` is this the same as grouping `Broker.dead_causes`, which takes far longer.
         """
+        ...
+
+    def queue_sums(self, window: Window, step: int) -> list[Minute]:
+        """Return the statistics by column and queue, oldest first. `depth` is the largest count in the column.
+
+        `step` is the columns' width, from `Window.step`. Held by `tests/conformance/test_task_sums.py`.
+        """
+        ...
+
+    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
+        """Return the sums of each task by column. Without `step`, the window is one column. Empty ones are left out.
+
+        A run is included a few seconds after its settle at the latest, or once its consumer is closed.
+        """
+        ...
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release that workers have reported with `Consumer.show`, oldest first."""
         ...
 
     def runs(self, since: int, *, limit: int) -> PastRuns:

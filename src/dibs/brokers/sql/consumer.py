@@ -13,6 +13,7 @@ from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
 from dibs.brokers.sql.pruner import Pruner
+from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.scheduler import SqlScheduler
 from dibs.brokers.sql.settlement import Receipt, Settled
 from dibs.brokers.sql.stack_requests import StackRequests
@@ -55,6 +56,7 @@ class SqlConsumer:
         self._queues_json = json.dumps(self._queues)
         self._claimer = Claimer(self._connection, prefix, session.jobs)
         self._pruner = Pruner(session)
+        self._recorder = Recorder(session, min(queues, default=prefix))
         self._claims = self._shares = 0
         self._is_strict = False
         self._has_room = True
@@ -77,6 +79,7 @@ class SqlConsumer:
     def succeed(self, earlier: SqlConsumer, held: Collection[Receipt]) -> None:
         """Continue for a consumer that has lost its connection, with those of its deliveries that are `held`."""
         self._claims = earlier._claims
+        self._recorder.succeed(earlier._recorder)
         self._claimer.ordered = earlier._claimer.ordered
         self._held = {receipt: earlier._held[receipt] for receipt in held}
 
@@ -143,6 +146,7 @@ class SqlConsumer:
         if self._session.tend():
             self._look_for_cancels()
         self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
+        self._recorder.tend()
         self._session.repair(self._held)
 
     def settle(self, outcomes: Settled) -> None:
@@ -174,6 +178,7 @@ class SqlConsumer:
         """See `Consumer.show`."""
         self._check_owner()
         self._session.publish_status(snapshot)
+        self._recorder.see(snapshot)
 
     def keep_open(self) -> Sequence[int]:
         """See `Consumer.keep_open`."""
@@ -184,6 +189,7 @@ class SqlConsumer:
         del timeout  # every settled outcome is already recorded
         if self._session.is_open:
             self._check_owner()
+            self._recorder.close()
             self._session.close()
 
     def _declare(self) -> None:
@@ -283,6 +289,7 @@ class SqlConsumer:
         if self._cancelled:
             self._cancelled = {receipt: each for receipt, each in self._cancelled.items() if receipt in self._held}
         self._pruner.settled += len(mine)
+        self._recorder.count(mine, recorded.lost)
         return lost + recorded.lost
 
     def _settling(self, outcomes: Settled) -> AbstractContextManager[Transaction]:

@@ -14,7 +14,7 @@ from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ownership import Ownership
 from dibs.brokers.sql.workers import CLAIM_BITS, read_all
-from dibs.brokers.tables import history, queries
+from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ready import ready_times
 from dibs.ledger.job_info import Backlog, Ending, JobInfo, JobSelection, Page
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
     from dibs.ledger.periods import Window
+    from dibs.ledger.releases import Release
+    from dibs.ledger.task_sums import SumsByStart
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
@@ -196,6 +198,24 @@ class SqlLedger:
 
         with self._engine.snapshot() as connection:
             return summarize(connection, self._prefix + queue, selection)
+
+    def queue_sums(self, window: Window, step: int) -> list[Minute]:
+        """Return the statistics by column and queue. See `Ledger.queue_sums`."""
+        with self._engine.snapshot() as connection:
+            hidden = self._ownership.foreign_queues(connection)
+            return history.queue_sums(connection, window, step, prefix=self._prefix, hidden=hidden)
+
+    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
+        """Return the sums of each task by column. See `Ledger.task_sums`."""
+        with self._engine.snapshot() as connection:
+            hidden = self._ownership.foreign_queues(connection)
+            return task_sums.read(connection, window, step, prefix=self._prefix, hidden=hidden)
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release. See `Ledger.releases`."""
+        with self._engine.snapshot() as connection:
+            hidden = self._ownership.foreign_queues(connection)
+            return releases.read(connection, prefix=self._prefix, hidden=hidden)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""

@@ -222,6 +222,43 @@ ADDITIONS = {
             PRIMARY KEY (limit_key, position, job)
         ) STRICT, WITHOUT ROWID""",
     "dibs_order_of": "CREATE UNIQUE INDEX dibs_order_of ON dibs_order (job)",
+    "dibs_hours": """
+        CREATE TABLE dibs_hours (        -- the old rows of dibs_minutes; the rows of one hour and queue add up
+            hour      INTEGER NOT NULL,
+            queue     TEXT NOT NULL,
+            done      INTEGER NOT NULL,
+            retried   INTEGER NOT NULL,
+            dead      INTEGER NOT NULL,
+            cancelled INTEGER NOT NULL,
+            runs      INTEGER NOT NULL,
+            ran       INTEGER NOT NULL,
+            waits     INTEGER NOT NULL,
+            waited    INTEGER NOT NULL,
+            longest   INTEGER NOT NULL,
+            depth     INTEGER
+        ) STRICT""",
+    "dibs_hours_in_order": "CREATE INDEX dibs_hours_in_order ON dibs_hours (hour)",
+    "dibs_new_sums": """
+        CREATE TABLE dibs_new_sums (     -- the sums of tasks that are not in dibs_task_sums yet
+            number INTEGER PRIMARY KEY,
+            queue  TEXT NOT NULL,        -- one of the worker's queues
+            sums   BLOB NOT NULL         -- compressed msgpack, by minute and task
+        ) STRICT""",
+    "dibs_task_sums": """
+        CREATE TABLE dibs_task_sums (
+            span  INTEGER NOT NULL,      -- the ms of a minute, an hour or a day
+            start INTEGER NOT NULL,
+            queue TEXT NOT NULL,
+            sums  BLOB NOT NULL,         -- compressed msgpack, by task
+            PRIMARY KEY (span, start, queue)
+        ) STRICT""",
+    "dibs_releases": """
+        CREATE TABLE dibs_releases (     -- the starts of workers that changed DIBS_RELEASE
+            queue   TEXT NOT NULL,       -- one of the worker's queues
+            started INTEGER NOT NULL,
+            name    TEXT NOT NULL,
+            PRIMARY KEY (queue, started)
+        ) STRICT, WITHOUT ROWID""",
 }
 
 _MISSING = """

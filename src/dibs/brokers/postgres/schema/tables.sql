@@ -53,7 +53,7 @@ CREATE TABLE dibs_tags (
 CREATE INDEX dibs_tags_of ON dibs_tags (job);
 CREATE INDEX dibs_tags_by_text ON dibs_tags (name, text, number);
 
--- The statistics of the last hours. The rows of one minute and queue add up. Each batch of outcomes inserts its own,
+-- The statistics of the last days. The rows of one minute and queue add up. Each batch of outcomes inserts its own,
 -- because workers would take turns at a shared row. They are merged when the minute is over.
 CREATE TABLE dibs_minutes (
     minute    bigint NOT NULL,            -- its first ms
@@ -81,6 +81,47 @@ CREATE TABLE dibs_stack_requests (
     asked  bigint NOT NULL,
     PRIMARY KEY (worker, job)
 ) WITH (vacuum_truncate = off);
+
+-- The old rows of dibs_minutes. The rows of one hour and queue add up.
+CREATE TABLE dibs_hours (
+    hour      bigint NOT NULL,
+    done      bigint NOT NULL,
+    retried   bigint NOT NULL,
+    dead      bigint NOT NULL,
+    cancelled bigint NOT NULL,
+    runs      bigint NOT NULL,
+    ran       bigint NOT NULL,
+    waits     bigint NOT NULL,
+    waited    bigint NOT NULL,
+    longest   bigint NOT NULL,
+    depth     bigint,
+    queue     text COLLATE "C" NOT NULL
+);
+ALTER TABLE dibs_hours REPLICA IDENTITY FULL;
+CREATE INDEX dibs_hours_in_order ON dibs_hours (hour);
+
+-- The sums of tasks that are not in dibs_task_sums yet.
+CREATE TABLE dibs_new_sums (
+    number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    queue  text COLLATE "C" NOT NULL,  -- one of the worker's queues
+    sums   bytea NOT NULL              -- compressed msgpack, by minute and task
+) WITH (vacuum_truncate = off);
+
+CREATE TABLE dibs_task_sums (
+    span  bigint NOT NULL,  -- the ms of a minute, an hour or a day
+    start bigint NOT NULL,
+    queue text COLLATE "C" NOT NULL,
+    sums  bytea NOT NULL,   -- compressed msgpack, by task
+    PRIMARY KEY (span, start, queue)
+) WITH (vacuum_truncate = off);
+
+-- The starts of workers that changed DIBS_RELEASE.
+CREATE TABLE dibs_releases (
+    started bigint NOT NULL,
+    queue   text COLLATE "C" NOT NULL,  -- one of the worker's queues
+    name    text NOT NULL,
+    PRIMARY KEY (queue, started)
+);
 
 -- Cancel requests for running jobs. Nearly always empty.
 CREATE TABLE dibs_cancels (

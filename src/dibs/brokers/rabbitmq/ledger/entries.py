@@ -244,6 +244,15 @@ class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
         return reason == "dependency" and ended < self.at
 
 
+class ReleaseSeen(msgspec.Struct, frozen=True, tag=45, array_like=True):
+    """A worker with `DIBS_RELEASE` has started."""
+
+    name: str
+    #: One of the worker's queues.
+    queue: str
+    started: int
+
+
 class FanOut(Ended, frozen=True, tag=41, array_like=True):
     """A run fanned out. It has a kind of its own, because older readers take an unknown outcome for a cancel."""
 
@@ -271,6 +280,7 @@ Entry = (
     | RateSet
     | InUse
     | Awaiting
+    | ReleaseSeen
     | FanOut
 )
 

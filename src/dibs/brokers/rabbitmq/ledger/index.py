@@ -38,11 +38,12 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Pause,
     Purged,
     RateSet,
+    ReleaseSeen,
     Replayed,
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
-from dibs.brokers.tables import audit, pruning, schema, tags
+from dibs.brokers.tables import audit, pruning, releases, schema, tags
 from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
@@ -247,7 +248,7 @@ class Index:
         except FileNotFoundError:
             return False
 
-    def _add(self, said: Iterable[Entry], now: int) -> None:
+    def _add(self, said: Iterable[Entry], now: int) -> None:  # noqa: C901 -- one case per kind of entry
         words: list[tuple[str, Entry]] = []
         wide: dict[tuple[str, str], None] = {}
         for entry in said:
@@ -257,6 +258,8 @@ class Index:
                 case Merged():
                     merges.store(self._connection, entry)
                     words.append((entry.into, entry))
+                case ReleaseSeen():
+                    releases.add(self._connection, entry.queue, entry.name, entry.started)
                 case Replayed():
                     words += [(job_id, entry) for job_id in entry.ids]
                 case Dropped(ids=None):

@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.ledger import merges
 from dibs.brokers.rabbitmq.ledger.control import cancel_asked
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.tables import history, queries
+from dibs.brokers.tables import history, queries, releases, task_sums
 from dibs.brokers.tables.ready import ready_times
 from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import ENDED, Backlog, Ending, JobInfo, JobSelection, Page, Status
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import Arrivals
     from dibs.ledger.periods import Window
+    from dibs.ledger.releases import Release
+    from dibs.ledger.task_sums import SumsByStart
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
@@ -263,6 +265,21 @@ class RabbitLedger:
 
         self.refresh()
         return self._follower().ask(lambda connection: summarize(_frozen(connection), queue, selection))
+
+    def queue_sums(self, window: Window, step: int) -> list[Minute]:
+        """Return the statistics by column and queue. See `Ledger.queue_sums`."""
+        self.refresh()
+        return self._follower().ask(lambda connection: history.queue_sums(connection, window, step))
+
+    def task_sums(self, window: Window, step: int | None = None) -> SumsByStart:
+        """Return the sums of each task by column. See `Ledger.task_sums`."""
+        self.refresh()
+        return self._follower().ask(lambda connection: task_sums.read(_frozen(connection), window, step))
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release. See `Ledger.releases`."""
+        self.refresh()
+        return self._follower().ask(releases.read)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest end first. See `Ledger.runs`."""
