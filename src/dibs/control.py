@@ -70,7 +70,7 @@ class Control:
         return [] if self._is_empty() else self._app.broker.ledger.workers()
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
-        """Return when each queue will be empty at its current rates, by the queue's name. See `queues` for `names`."""
+        """Return when each queue will be empty at its current rates, by name. See `queues` for `names`."""
         from dibs.client.forecast import forecast_queues  # noqa: PLC0415 -- keeps `import dibs` light
         from dibs.client.status import gather_app_status  # noqa: PLC0415
 
