@@ -190,8 +190,9 @@ class Producer:
         while not self.flush_ledger():
             if (alarm := self._alarm) is not None:
                 raise BrokerBusy(str(alarm))
-            if not self.link.is_alive or self.link.trouble is not None or time.monotonic() >= deadline:
+            if (left := deadline - time.monotonic()) <= 0:
                 raise BrokerUnavailable(f"The ledger at {self.link.location} has not confirmed the record.")
+            self.link.run(lambda _: asyncio.sleep(0), left, "writing to the ledger")  # waits for a connection
 
     def close(self) -> None:
         """Flush the ledger's records, disconnect, and fail the unconfirmed batches."""
