@@ -7,7 +7,7 @@ import pytest
 from dibs import Done, Released
 from dibs.brokers.postgres import shared_session
 from dibs.brokers.postgres.worker_session import PostgresWorkerSession
-from dibs.brokers.sql import pruner, scheduler
+from dibs.brokers.sql import pruner, recorder, scheduler
 from dibs.brokers.sql.consumer import SqlConsumer
 from dibs.brokers.sql.gate import merges
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
@@ -24,6 +24,7 @@ WHERE relname IN ('dibs_states', 'dibs_waiting')
 @pytest.fixture
 def shop(open_shop, monkeypatch):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
+    monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
     monkeypatch.setattr(shared_session, "_TRUST", math.inf)
     return open_shop()
 

@@ -8,7 +8,7 @@ import pytest
 
 from dibs import Dibs
 from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining
-from dibs.brokers.sql import pruner
+from dibs.brokers.sql import pruner, recorder
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
 from tests.support.waiting import job, receive, until
@@ -28,6 +28,7 @@ def tick():
 @pytest.fixture
 def no_upkeep(monkeypatch, long_lease):
     monkeypatch.setattr(pruner, "_EVERY", math.inf)
+    monkeypatch.setattr(recorder, "_WRITE_AFTER", math.inf)
     monkeypatch.setattr(pipelining, "_LOOK_LASTS", HOUR)
     monkeypatch.setattr(liveness, "_LOOK_EVERY", HOUR)
     monkeypatch.setattr(consumer_thread, "_CLOCK_EVERY", HOUR)

@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from dibs.brokers.tables import history, schema
+from dibs.ledger.periods import DAY
 from dibs.ledger.statistics import MINUTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Delivery, Message
@@ -64,8 +65,8 @@ def test_a_clock_that_is_set_back_makes_nothing_negative() -> None:
     assert (minute.runs, minute.ran, minute.waits, minute.waited, minute.longest) == (1, 0, 1, 0, 0)
 
 
-def test_minutes_are_forgotten_after_some_hours(connection: sqlite3.Connection) -> None:
-    old, new = 100 * MINUTE, 100 * MINUTE + history.KEPT + MINUTE
+def test_minutes_are_forgotten_after_two_days(connection: sqlite3.Connection) -> None:
+    old, new = 119 * MINUTE, 120 * MINUTE + 2 * DAY
     for start in (old, new):
         tally = MinuteSums()
         tally.add("a", "done", start, started=start, ended=start + 5, since=start - 7)

@@ -1,6 +1,7 @@
-"""Recent history in the ledger's tables: the statistics by the minute, and runs in the order of their ends.
+"""Recent history in the ledger's tables: the statistics of queues, and runs in the order of their ends.
 
-The statistics are written once per batch of outcomes. Begins and ends no transaction.
+The statistics are written by the minute, once per batch of outcomes. Old minutes are merged into hours.
+Begins and ends no transaction.
 """
 
 from __future__ import annotations
@@ -16,11 +17,10 @@ import msgspec
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
 from dibs.brokers.tables.schema import insert_into, select_list
+from dibs.ledger.periods import HOUR, Window, oldest
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.ledger.tally import MinuteSums, Sums
 
-#: How long the statistics of a minute are kept, in ms.
-KEPT = 6 * 3_600_000
 #: Finished jobs are searched by their `keep`. This is the most values of `keep` that are searched.
 _KEEPS = 8
 #: The runs that are read per wanted failure, because one job may have failed several times recently.
@@ -46,7 +46,25 @@ _UNCOUNTED = """
 SELECT name FROM dibs_queues
 WHERE NOT EXISTS (SELECT 1 FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL)
 """
+_COUNTERS = ", ".join((*Sums.__struct_fields__, "depth"))
+#: The expression that combines several rows, for each counter.
+TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
+    "longest": "max(longest)",
+    "depth": "max(depth)",
+}
+# These four are served by the primary key and by dibs_hours_in_order.
+ADD_HOURS = f"""
+INSERT INTO dibs_hours (hour, queue, {_COUNTERS})
+SELECT minute - minute % {HOUR}, queue, {", ".join(TOTALS.values())} FROM dibs_minutes WHERE minute < ? GROUP BY 1, 2
+"""  # noqa: S608 -- of constants
 _PRUNE = "DELETE FROM dibs_minutes WHERE minute < ?"
+_PRUNE_HOURS = "DELETE FROM dibs_hours WHERE hour < ?"
+_COLUMNS = f"""
+SELECT minute - minute % :step, substr(queue, length(:low) + 1), {", ".join(TOTALS.values())} FROM (
+    SELECT minute, queue, {_COUNTERS} FROM dibs_minutes WHERE minute >= :start AND minute < :end
+    UNION ALL SELECT hour, queue, {_COUNTERS} FROM dibs_hours WHERE hour >= :start AND hour < :end) AS periods
+WHERE {IN_SCOPE} GROUP BY 1, 2 ORDER BY 1, 2
+"""  # noqa: S608
 MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, start="minute", queue="substr(queue, length(:low) + 1)")}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} ORDER BY minute
@@ -114,19 +132,29 @@ def uncounted(connection: Connection, minute: int) -> list[str]:
 
 
 def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
-    """Store the numbers of waiting jobs, and delete the minutes that are too old."""
+    """Store the numbers of waiting jobs, and prune the statistics."""
     connection.executemany(SET_DEPTH, [{**each._asdict(), "depth": count} for each, count in depths.items()])
     forget(connection, max(each.minute for each in depths))
 
 
 def forget(connection: Connection, now: int) -> None:
-    """Delete the minutes that are too old."""
-    connection.execute(_PRUNE, (now - KEPT,))
+    """Merge the minutes that are too old into hours, and delete the hours that are too old."""
+    connection.execute(ADD_HOURS, (oldest(MINUTE, now),))
+    connection.execute(_PRUNE, (oldest(MINUTE, now),))
+    connection.execute(_PRUNE_HOURS, (oldest(HOUR, now),))
 
 
 def minutes(connection: Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()) -> list[Minute]:
     """Return the statistics by minute and queue. See `Ledger.minutes`."""
     rows = connection.execute(MINUTES, {"since": since - since % MINUTE, **scope(prefix, hidden)})
+    return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
+
+
+def queue_sums(
+    connection: Connection, window: Window, step: int, *, prefix: str = "", hidden: Collection[str] = ()
+) -> list[Minute]:
+    """Return the statistics by column and queue. See `Ledger.queue_sums`."""
+    rows = connection.execute(_COLUMNS, {**window._asdict(), "step": step, **scope(prefix, hidden)})
     return [Minute(**dict(zip(Minute.__struct_fields__, row, strict=True))) for row in rows]
 
 

@@ -9,7 +9,6 @@ from dibs.brokers.tables import history, queries, ready, tags
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.ledger.statistics import Minute
-from dibs.ledger.tally import Sums
 
 # Served by the primary keys. OFFSET hides the selection from the planner, which sorts all jobs if it expects few
 # to fit. A table without a selected state is skipped, so that a backlog does not hide the finished jobs, nor the
@@ -46,16 +45,16 @@ _NEXT_TO_MOVE = f"""
 {moving.CANDIDATES} WHERE state = 0 AND queue = ? AND {moving.IS_MOVABLE} ORDER BY lane DESC, xid, seq LIMIT ?
 """
 
-_TOTALS = {name: f"CAST(sum({name}) AS bigint)" for name in Sums.__struct_fields__} | {
-    "start": "minute",
-    "queue": "substr(queue, length(:low) + 1)",
-    "longest": "max(longest)",
-    "depth": "max(depth)",
-}
+_TOTALS = history.TOTALS | {"start": "minute", "queue": "substr(queue, length(:low) + 1)"}
 # Served by dibs_minutes_in_order. A minute of a queue may have many rows.
 _MINUTES = f"""
 SELECT {select_list(Minute.__struct_fields__, **_TOTALS)}
 FROM dibs_minutes WHERE minute >= :since AND {IN_SCOPE} GROUP BY minute, queue ORDER BY minute, queue
+"""  # noqa: S608
+# It deletes the minutes that it reads, so two workers never add the same one.
+_ADD_HOURS = f"""
+WITH gone AS (DELETE FROM dibs_minutes WHERE minute < ? RETURNING *)
+{history.ADD_HOURS.replace("dibs_minutes WHERE minute < ?", "gone")}
 """  # noqa: S608
 # Served by dibs_minutes_counted.
 _SET_DEPTH = """
@@ -113,5 +112,6 @@ REPLACED = {
     ready.READY: _by_state(_READY),
     moving.NEXT["ready"]: _by_state(_NEXT_TO_MOVE),
     history.MINUTES: _MINUTES,
+    history.ADD_HOURS: _ADD_HOURS,
     history.SET_DEPTH: _SET_DEPTH,
 }

@@ -7,20 +7,28 @@ from collections.abc import Iterable
 
 from dibs.brokers.rabbitmq.ledger.entries import Ended
 from dibs.brokers.rabbitmq.ledger.history import JobHistory
-from dibs.brokers.tables import history
+from dibs.brokers.tables import history, task_sums
+from dibs.ledger.periods import HOUR, oldest
 from dibs.ledger.tally import KINDS, MinuteSums
+from dibs.ledger.task_tally import TaskTally
 
 #: A message's enqueue time is rounded down to this many ms. The producer's ledger entry is exact.
 _SECOND = 1000
+#: An entry from further in the future has a wrong time, and is not counted.
+_MOST_AHEAD = 6 * HOUR
+#: The sums of tasks are folded after this many batches.
+_FOLD_AFTER = 20
 
 
 def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistory]], now: int) -> None:
     """Add outcomes to their minutes, within the index's open transaction. `now` is in ms since 1970."""
-    tally = MinuteSums()
+    tally, tasks, first = MinuteSums(), TaskTally(), oldest(HOUR, now)
     for entry, job in ended:
-        if entry.at < now - history.KEPT or entry.at > now + history.KEPT or entry.outcome not in KINDS:
+        if not first <= entry.at <= now + _MOST_AHEAD or entry.reason == "dependency":  # one failure counts once
             continue
-        if entry.reason == "dependency":  # one failure counts once
+        if entry.started is not None and entry.ended is not None:
+            tasks.add(entry.task, entry.started, entry.ended, is_failed=entry.outcome in {"retry", "dead"}, now=now)
+        if entry.outcome not in KINDS:
             continue
         tally.add(
             entry.queue,
@@ -33,6 +41,10 @@ def count(connection: sqlite3.Connection, ended: Iterable[tuple[Ended, JobHistor
     # The backlog is not counted: the index cannot tell waiting jobs from running ones.
     if history.add(connection, tally):
         history.forget(connection, now)
+    if tasks:
+        task_sums.add(connection, "", tasks.take())
+        if task_sums.count_new(connection) >= _FOLD_AFTER:
+            task_sums.fold(connection, now)
 
 
 def _since(entry: Ended, job: JobHistory) -> int | None:

@@ -20,7 +20,7 @@ from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.deliveries import RawDelivery
 from dibs.brokers.rabbitmq.amqp.link import Link
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.ledger.entries import Entry, ReleaseSeen
 from dibs.brokers.rabbitmq.ledger.longruns import LongRuns
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -97,6 +97,7 @@ class Receiver:
         self._renewal = Renewal(topology, self.settlement, producer, address.masked)
         self.roll = None if streams is None else Presence(streams, lambda answer: producer().notify(answer))
         self._long_runs = LongRuns(self.worker, lambda: self.mailbox.taken().values(), self.write)
+        self._has_seen_release = False
         #: The prefetch of each queue. Only the I/O thread writes it, and wakes the worker after lowering it.
         self.capacity: int = 0
         self._is_established = threading.Event()
@@ -143,10 +144,13 @@ class Receiver:
             self.mailbox.wake()
 
     def show(self, snapshot: WorkerInfo) -> None:
-        """Use this snapshot to answer roll calls and to record long runs."""
+        """Use this snapshot to answer roll calls, and to record long runs and the release."""
         if self.roll is not None:
             self.roll.show(snapshot)
             self.link.post(self._long_runs.see, snapshot)
+            if snapshot.release and not self._has_seen_release:
+                self._has_seen_release = True
+                self.write([ReleaseSeen(snapshot.release, min(self.queues, default=""), snapshot.started)])
 
     def write(self, noted: Sequence[Entry]) -> None:
         """Write entries to the ledger, without waiting."""
