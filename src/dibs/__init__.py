@@ -49,6 +49,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
 from dibs.model.options import TaskOptions
+from dibs.model.pauses import PausedTask
 from dibs.outcome import (
     Bury,
     Cancelled,
@@ -112,6 +113,7 @@ __all__ = [
     "MessageTooLarge",
     "Outcome",
     "Page",
+    "PausedTask",
     "Prepared",
     "Progress",
     "QueueInfo",

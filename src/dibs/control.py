@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import sys
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Literal, ParamSpec, Protocol, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
@@ -13,6 +14,7 @@ from dibs.client.search import DeadFilters, Moment, check_limit, check_text, sel
 from dibs.errors import BadOption, UnknownQueue
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.names import check_queue_name, is_family
+from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import DeadLetter
 from dibs.process.threads import in_thread
@@ -29,11 +31,22 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
+class RetryFilters(TypedDict, total=False):
+    """The filters of `Control.retry`."""
+
+    queue: str
+    task: str
+    tags: Mapping[str, Any]
+    error: str
+
+
 class _App(Protocol):
     _connection: LazyBroker
 
     @property
     def broker(self) -> Broker: ...
+    @property
+    def tasks(self) -> Mapping[str, object]: ...
     def declared(self) -> list[Queue]: ...
     def job(self, id: str) -> Job[object]: ...  # noqa: A002
     async def _in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
@@ -161,22 +174,49 @@ class Control:
             return pages[0]  # in the broker's order, on which `after` relies
         return sorted((letter for page in pages for letter in page), key=lambda letter: letter.died or 0)[:most]
 
-    def replay(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+    def replay(
+        self,
+        *ids: str | Iterable[str],
+        all: bool = False,  # noqa: A002
+        per_second: float | None = None,
+        **filters: Unpack[DeadFilters],
+    ) -> int:
         """Requeue dead letters with the same id and attempt 1, and return their number.
 
         Args:
             ids, filters: as in `dead`.
             all: True selects every dead letter.
+            per_second: spread the starts by delays, at this rate over all queues. The call does not wait for them.
 
         Raises:
             BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
             UnknownQueue: `queue` does not exist.
         """
-        selection = _select_strictly(ids, filters, is_all=all)
-        return self._change_dead("replay", selection, filters, lambda name: self._app.broker.replay(name, selection))
+        from dibs.client.holding import spread  # noqa: PLC0415 -- keeps `import dibs` light
+
+        selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
+        note = "" if per_second is None else f"{float(per_second):g} per second"
+        return self._change_dead(
+            "replay", selection, filters, lambda name: self._app.broker.replay(name, selection, starts=starts), note
+        )
+
+    def retry(self, *, all: bool = False, **filters: Unpack[RetryFilters]) -> int:  # noqa: A002
+        """Start the jobs that wait for a retry now, and return their number. Each keeps its attempt number.
+
+        Args:
+            all: True selects every such job.
+            filters: `queue`, `task`, `tags` and `error` as in `app.jobs`.
+
+        Raises:
+            BadOption: no filter is given, or one is None, empty or invalid. Nothing was changed.
+            UsageError: the broker is RabbitMQ, which cannot take a job out of its delay.
+        """
+        from dibs.client.holding import retry  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return retry(self._app.broker, filters, is_all=all)
 
     def drop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
-        """Delete dead letters permanently, and return their number. Arguments and errors are those of `replay`."""
+        """Delete dead letters permanently, and return their number. They are selected as in `replay`."""
         selection = _select_strictly(ids, filters, is_all=all)
         return self._change_dead("drop", selection, filters, lambda name: self._app.broker.drop(name, selection))
 
@@ -189,6 +229,27 @@ class Control:
         """End the pause of this queue, if it is paused."""
         self._app.broker.resume(check_queue_name(queue))
         self._record("resume", queue)
+
+    def pause_task(self, task: str, *, duration: float | dt.timedelta | None = None) -> None:
+        """Stop all workers from starting jobs of this task. They are delayed, and use no attempt and no slot.
+
+        Args:
+            task: the task's full name. A name that the app does not have is logged as a warning.
+            duration: seconds or a timedelta after which the pause ends. Default: it lasts until `resume_task`.
+        """
+        from dibs.client.holding import pause_task  # noqa: PLC0415 -- keeps `import dibs` light
+
+        pause_task(self._app.broker, task, duration, known=self._app.tasks, has_app=self._has_app())
+
+    def resume_task(self, task: str) -> None:
+        """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
+        from dibs.client.holding import resume_task  # noqa: PLC0415 -- keeps `import dibs` light
+
+        resume_task(self._app.broker, task, has_app=self._has_app())
+
+    def paused_tasks(self) -> list[PausedTask]:
+        """Return the paused tasks, sorted by name."""
+        return [] if self._is_empty() else self._app.broker.paused_tasks()
 
     def purge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Delete the ready or the delayed jobs of a queue, and return their number.
@@ -259,9 +320,15 @@ class Control:
         """Call `dead` without blocking the event loop."""
         return await in_thread(self.dead, *ids, limit=limit, after=after, **filters)
 
-    async def areplay(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
+    async def areplay(
+        self,
+        *ids: str | Iterable[str],
+        all: bool = False,  # noqa: A002
+        per_second: float | None = None,
+        **filters: Unpack[DeadFilters],
+    ) -> int:
         """Call `replay` without blocking the event loop."""
-        return await self._in_thread(self.replay, *ids, all=all, **filters)
+        return await self._in_thread(self.replay, *ids, all=all, per_second=per_second, **filters)
 
     async def adrop(self, *ids: str | Iterable[str], all: bool = False, **filters: Unpack[DeadFilters]) -> int:  # noqa: A002
         """Call `drop` without blocking the event loop."""
@@ -274,6 +341,22 @@ class Control:
     async def aresume(self, queue: str) -> None:
         """Call `resume` without blocking the event loop."""
         await self._in_thread(self.resume, queue)
+
+    async def apause_task(self, task: str, *, duration: float | dt.timedelta | None = None) -> None:
+        """Call `pause_task` without blocking the event loop."""
+        await self._in_thread(self.pause_task, task, duration=duration)
+
+    async def aresume_task(self, task: str) -> None:
+        """Call `resume_task` without blocking the event loop."""
+        await self._in_thread(self.resume_task, task)
+
+    async def apaused_tasks(self) -> list[PausedTask]:
+        """Call `paused_tasks` without blocking the event loop."""
+        return await in_thread(self.paused_tasks)
+
+    async def aretry(self, *, all: bool = False, **filters: Unpack[RetryFilters]) -> int:  # noqa: A002
+        """Call `retry` without blocking the event loop."""
+        return await self._in_thread(self.retry, all=all, **filters)
 
     async def apurge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Call `purge` without blocking the event loop."""
@@ -304,6 +387,9 @@ class Control:
 
         with audit.as_one_action():
             return sum(self._in_each(filters.get("queue"), change_one))
+
+    def _has_app(self) -> bool:
+        return not self._app._connection.shows_all_apps  # noqa: SLF001 -- not part of the public interface
 
     def _is_empty(self) -> bool:
         return self._app._connection.is_default_missing()  # noqa: SLF001 -- not part of the public interface

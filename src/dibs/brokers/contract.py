@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, Protocol
 
 import msgspec
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from dibs.brokers.schedules import Scheduler, ScheduleStore
     from dibs.ledger.audit import AuditRecord
     from dibs.model.facts import Facts
+    from dibs.model.pauses import PausedTask
     from dibs.schedules.members import Member
 
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
@@ -81,7 +82,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     refuses_duplicates: bool
     #: `Delivery.returns` counts only the deaths of workers.
     counts_deaths: bool
-    #: `QueueInfo.running` and `.delayed` are numbers, and delayed messages can be purged.
+    #: `QueueInfo.running` and `.delayed` are numbers, and delayed messages can be purged and retried.
     counts_held: bool
     #: `Broker.queues` finds all queues. If False, the caller must name them.
     lists_queues: bool
@@ -277,11 +278,12 @@ class Broker(Protocol):
         """Yield the cause of each letter that `each_dead` yields, without reading the messages where possible."""
         ...
 
-    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Requeue the selected dead letters in `queue`, with the same id and as attempt 1. Return their number.
 
         A job that dies again during the replay stays dead. A crash during the replay leaves each job ready or dead.
         Without `has_atomic_settle`, a job may then be both. The jobs that a letter has stalled are pending again.
+        With `starts`, each job is delayed until the next of these times, in ms since 1970.
 
         Raises:
             UsageError: `selection` names a stalled job, and no dead letter.
@@ -313,6 +315,30 @@ class Broker(Protocol):
 
     def resume(self, queue: str) -> None:
         """Resume a paused queue. Does nothing if the queue is not paused."""
+        ...
+
+    def pause_task(self, pause: PausedTask) -> None:
+        """Stop all consumers from delivering the jobs of a task. It replaces an earlier pause of that task.
+
+        The jobs are delayed again and again, at no cost in attempts. An expired job is still delivered. The pause
+        takes effect and lasts as that of a queue does. Held by `tests/brokers/test_paused_tasks.py`.
+        """
+        ...
+
+    def resume_task(self, task: str) -> None:
+        """End the pause of a task, if it has one. Without `counts_held`, its jobs still wait out their last delay."""
+        ...
+
+    def paused_tasks(self) -> list[PausedTask]:
+        """Return the pauses that are in force, sorted by task."""
+        ...
+
+    def retry(self, ids: Sequence[str]) -> int:
+        """End the delay of these jobs in one batch, unless a pause has caused it. Return how many were delayed.
+
+        Raises:
+            UsageError: this broker cannot end a delay (see `counts_held`), even if `ids` is empty.
+        """
         ...
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, TypeVar, get_args
 
@@ -29,7 +30,7 @@ from dibs.cli.arguments import (
     read_queue,
 )
 from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if_unknown, warn_of_tags
-from dibs.cli.formatting import read_span
+from dibs.cli.formatting import read_span, span
 from dibs.client.search import DeadFilters, select_dead
 from dibs.client.terms import is_term, parse_terms
 from dibs.errors import AccessRefused, LedgerUnavailable, UnknownQueue, UsageError
@@ -98,6 +99,7 @@ JSON output:
 _REPLAY = """\
 Requeue dead letters. Each job keeps its id and its history, starts again at
 attempt 1, and no longer expires. A replay by id needs no confirmation.
+With --per-second, the jobs get growing delays, and the command does not wait.
 """
 _SELECTING = """\
 Select the dead letters by id, by filters, by both, or with --all. Jobs that
@@ -155,8 +157,10 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
         _add_queue(verb)
         _add_filters(verb)
         verb.add_argument("--all", action="store_true", help="every dead letter of the queue, or of all queues")
+        if name == "replay":
+            verb.add_argument("--per-second", type=_read_rate, metavar="N", help="start at most N jobs per second")
         add_yes(verb)
-        verb.set_defaults(run=replay if name == "replay" else drop)
+        verb.set_defaults(run=replay if name == "replay" else drop, per_second=None)
 
     for verb in verbs.choices.values():
         add_broker(verb)
@@ -164,6 +168,16 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def _read_queue_or_term(word: str) -> str:
     return word if is_term(word) else read_queue(word)
+
+
+def _read_rate(text: str) -> float:
+    from dibs.client.holding import spread  # noqa: PLC0415
+
+    try:
+        spread(rate := float(text))
+    except (ValueError, UsageError):
+        raise argparse.ArgumentTypeError(f"{text!r}: must be a number from 0.001 to 1,000,000.") from None
+    return rate
 
 
 def _add_queue(parser: argparse.ArgumentParser) -> None:
@@ -395,7 +409,7 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             + ("--all, but not both." if options.all else "--all.")
         )
     with _open(options) as app:
-        act = app.control.replay if verb == "replay" else app.control.drop
+        act = partial(app.control.replay, per_second=options.per_second) if verb == "replay" else app.control.drop
         queues = _queues(app, options)
         ids, terms = _separate_ids(app, options)
         filters = _filters(app, options, queues, terms)
@@ -415,15 +429,24 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED
         # With the filters again: on RabbitMQ several letters may have one id.
-        done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)
+        if options.per_second is None or len(counts) == 1:
+            done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)
+        else:  # one call, so that the queues share the rate
+            done = act(*found.values(), **filters)
     if done or not missing:
-        print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}")
+        print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}{_describe_spread(done, options.per_second)}")
     if missing:
         names = ", ".join(sorted(missing)[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
         raise UsageError(
             f"Not found among the dead letters of {_listed(queues)}: {names}. See {_suggest_list(options)}"
         )
     return 0
+
+
+def _describe_spread(count: int, rate: float | None) -> str:
+    if rate is None or not count:
+        return ""
+    return f", at {rate:g} per second; the last starts in {span(round((count - 1) * 1000 / rate))}"
 
 
 def _separate_ids(app: Dibs, options: argparse.Namespace) -> tuple[list[str], list[str]]:

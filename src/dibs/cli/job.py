@@ -42,6 +42,7 @@ JSON output (in addition to the fields of dibs jobs):
                      waits_for and needed_by (counts by task and status, and
                      the first 20 jobs), and cause (the dead letter, or null)
   merged_id          the id that you gave, if it was merged into this job
+  task_paused        true if the job waits and its task is paused
   headers            the job's headers
   log                the last 100 log lines
   result             the return value, or null
@@ -68,6 +69,7 @@ def run(options: argparse.Namespace) -> int:
 
     from dibs.cli.catching_up import catching_up  # noqa: PLC0415
     from dibs.cli.flow_format import flow_lines  # noqa: PLC0415
+    from dibs.cli.pause import describe  # noqa: PLC0415
     from dibs.client.flow_place import read_place  # noqa: PLC0415
     from dibs.client.limits import read_blockers  # noqa: PLC0415
 
@@ -77,6 +79,8 @@ def run(options: argparse.Namespace) -> int:
             info = job.info()
         blockers = read_blockers(app.broker, info)
         place = read_place(app.broker, info)
+        pauses = app.control.paused_tasks() if info.status in {"pending", "delayed", "ready"} else []
+    pause = next((each for each in pauses if each.task == info.task), None)
     if place.trouble is not None:
         print(f"dibs: Could not read this job's flow: {place.trouble}", file=sys.stderr)
     if blockers is None:
@@ -84,9 +88,12 @@ def run(options: argparse.Namespace) -> int:
     merged_id = None if info.id == options.id else options.id
     if options.json:
         waits_for = None if blockers is None else [job_format.blocker_json(blocker) for blocker in blockers]
-        more = {"waits_for": waits_for, "flow": place.links, "merged_id": merged_id}
+        more = {"waits_for": waits_for, "flow": place.links, "merged_id": merged_id, "task_paused": pause is not None}
         print_json(job_format.as_whole_json(info) | msgspec.to_builtins(more))
     else:
-        flow = flow_lines(place, info, functools.partial(command, app=options.app, url=options.url))
+        suggest = functools.partial(command, app=options.app, url=options.url)
+        flow = flow_lines(place, info, suggest)
+        if pause is not None:
+            flow = ["", describe(pause), f"To resume it: {suggest('resume', task=pause.task)}", *flow]
         print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow))
     return 0

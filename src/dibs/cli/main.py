@@ -81,6 +81,7 @@ _COMMANDS = (
     "cancel",
     "pause",
     "errors",
+    "retry",
     "dead",
     "purge",
     "schedules",

@@ -23,9 +23,9 @@ UNATTENDED = 9
 _TIMEOUT = 1.0
 
 _DESCRIPTION = """\
-Print "ok" or "not ok", the numbers of workers and jobs, and the queues that
-are paused or have no consumer. A paused queue is ok. A broker that cannot store
-jobs is not, and --check then exits with 1.
+Print "ok" or "not ok", the numbers of workers and jobs, the paused queues and
+tasks, and the queues without a consumer. A pause is ok. A broker that cannot
+store jobs is not, and --check then exits with 1.
 
 The command checks the named queues, or else the app's queues, or else all
 queues with unfinished jobs. On RabbitMQ you must name the queues or the app.
@@ -38,6 +38,7 @@ JSON output (null means that the broker cannot count it):
   workers, queues                their numbers
   ready, running, delayed, dead  numbers of jobs
   paused, without_consumers      lists of queue names
+  paused_tasks                   a list of task names
 
 On RabbitMQ, running comes from the workers, which list at most 100 jobs per
 executor.
@@ -117,6 +118,7 @@ def _look(app: Dibs, names: Sequence[str]) -> dict[str, Any]:
         "delayed": _sum([info.delayed for info in shown]),
         "dead": sum(info.dead for info in shown),
         "paused": [info.name for info in shown if info.is_paused],
+        "paused_tasks": [pause.task for pause in app.control.paused_tasks()],
         "without_consumers": unattended,
     }
 
@@ -135,7 +137,6 @@ def _line(status: dict[str, Any]) -> str:
         "workers unknown" if workers is None else count(workers, "worker", "workers"),
         ", ".join([count(status["queues"], "queue", "queues"), *counts]),
     ]
-    for name, what in (("paused", "paused"), ("without_consumers", "without consumers")):
-        if status[name]:
-            parts.append(f"{what}: {', '.join(status[name])}")
+    lists = ("paused", "paused_tasks", "without_consumers")
+    parts += [f"{name.replace('_', ' ')}: {', '.join(status[name])}" for name in lists if status[name]]
     return visible(f"{'ok' if status['ok'] else 'not ok'}  {status['broker']}  {'; '.join(parts)}")

@@ -173,7 +173,7 @@ class ConsumerThread:
         if len(self._requests.outcomes) < _MANY_OUTCOMES:
             self._record()
         if claimed := consumer.collect_claims():
-            mailbox.put(claimed)
+            mailbox.put(consumer.without_paused(claimed))
             self._polling.hurry()
             self._polling.plan(math.inf)
             consumer.look_around()

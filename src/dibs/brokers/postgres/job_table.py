@@ -20,7 +20,7 @@ from dibs.brokers.postgres import enqueueing, timeouts
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
-from dibs.brokers.sql import rows
+from dibs.brokers.sql import pauses, rows
 from dibs.brokers.sql.job_table import MOVING, WAITING, JobTable, Place, QueueHead, Removed
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
@@ -53,10 +53,11 @@ _INSERT = "SELECT dibs_insert_or_fail_1(?)"
 _INSERT_BODY = (
     "INSERT INTO dibs_bodies (job, body) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET body = excluded.body"
 )
-_PEEK = """
-SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)])
+_PEEK = f"""
+SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)]),
+       {pauses.ANY}
 FROM dibs_peek_1(?1, ?2)
-"""
+"""  # noqa: S608 -- of constants
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
 _TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"  # noqa: S608 -- of constants
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -195,6 +196,8 @@ class PostgresJobTable(JobTable):
         self._pruned: dict[int, int] = dict.fromkeys((_CANCELLED, _DONE), _EARLIEST)
         self._expiry = time.monotonic() + _BOOKMARKS_LAST
         self._sent: dict[_Claim, Cursor] = {}
+        #: `QueueHead.has_pauses`, as the last claim saw it.
+        self.has_pauses = 0
         #: The minute of the last outcomes, and the queues that have had any in it.
         self._minute = 0
         self._tallied: set[str] = set()
@@ -253,9 +256,9 @@ class PostgresJobTable(JobTable):
         queues = json.loads(queues_json)
         heads = []
         values = queues, [*map(self._bookmarks.get, queues)], [*map(self.gate.looks.seen, queues)]
-        for queue, has_ready, due, bookmark, has_news in connection.execute(_PEEK, values):
+        for queue, has_ready, due, bookmark, has_news, has_pauses in connection.execute(_PEEK, values):
             self._bookmarks[queue] = bookmark
-            heads.append(QueueHead(queue, has_ready, due, self.gate.looks.has_parked(queue, has_news)))
+            heads.append(QueueHead(queue, has_ready, due, self.gate.looks.has_parked(queue, has_news), has_pauses))
         return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:
@@ -272,7 +275,7 @@ class PostgresJobTable(JobTable):
         if (claim := _Claim(queue, receipt, limit)) not in self._sent:
             self.claim_next(connection, *claim)
         found = self._sent.pop(claim).fetchall()
-        self._bookmarks[queue] = found.pop()[0]
+        self._bookmarks[queue], self.has_pauses, *_ = found.pop()
         claimed = list(starmap(rows.ClaimedRow, found))
         return [rows.shift(row, -skew) for row in claimed] if (skew := self.skew) else claimed
 

@@ -67,6 +67,7 @@ class PipeliningConsumer(SqlConsumer):
         got: list[Delivery] = []
         for queue, receipt, share in sent:
             taken = claiming.claim(queue, receipt, share)
+            self._has_pauses = bool(self._session.jobs.has_pauses)
             self._promising.remove(queue)
             if len(taken) == share:
                 self._promising.append(queue)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Collection, Generator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import Connection
 from dibs.brokers.rabbitmq.amqp.probe import TIMEOUT, Probe, ask_each
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Pause, Purged
+from dibs.brokers.rabbitmq.ledger.entries import Acted, Cancel, Dropped, Entry, Pause, Purged, TaskPause
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.rabbitmq.queues import capabilities
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of, enqueued_by
@@ -33,6 +33,7 @@ from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX, REMEMBERED_QUEUES, is_family
+from dibs.model.pauses import PausedTask, in_force
 from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
@@ -209,9 +210,9 @@ class RabbitBroker:
         with closing(self.each_dead(queue, selection)) as letters:
             yield from map(cause_of, letters)
 
-    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Put dead letters back into their queue. See `Broker.replay`."""
-        count = self._dead_letters(queue).replay(self.gate.with_merged(selection))
+        count = self._dead_letters(queue).replay(self.gate.with_merged(selection), starts)
         if selection.ids and not count and self._has_ledger and self._has_flows():
             for job_id, ending in self.ledger.endings(selection.ids).items():
                 if ending.reason == "dependency":
@@ -242,6 +243,27 @@ class RabbitBroker:
     def resume(self, queue: str) -> None:
         """End a pause. See `Broker.resume`."""
         self._order([Pause(queue, False, now_ms())], f"resuming {queue!r}")
+
+    def pause_task(self, pause: PausedTask) -> None:
+        """See `Broker.pause_task`."""
+        self._order([TaskPause(pause.task, True, pause.since, pause.until)], f"pausing task {pause.task!r}")
+
+    def resume_task(self, task: str) -> None:
+        """See `Broker.resume_task`."""
+        self._order([TaskPause(task, False, now_ms())], f"resuming task {task!r}")
+
+    def paused_tasks(self) -> list[PausedTask]:
+        """See `Broker.paused_tasks`."""
+        self._read_control()
+        return [pause for _, pause in sorted(in_force(self._control.pauses.values(), now_ms()).items())]
+
+    def retry(self, ids: Sequence[str]) -> int:
+        """Refuse. See `Broker.retry`."""
+        del ids
+        raise UsageError(
+            "RabbitMQ cannot take a job out of its delay, so each retry starts at its planned time. "
+            "Dead letters can be replayed at once."
+        )
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Ask for jobs to be cancelled: the worker that has one, or gets it, does it. See `Broker.cancel`."""

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Generator, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
 from dibs.brokers.contract import CancelAnswer, Capabilities, Consumer, Merged, PurgeState, Queue, QueueInfo
-from dibs.brokers.sql import counts
+from dibs.brokers.sql import counts, pauses
 from dibs.brokers.sql.dead import BATCH, DeadLetters
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.gate.report import SqlGate
+from dibs.brokers.sql.holding import set_pause
 from dibs.brokers.sql.ledger import SqlLedger
 from dibs.brokers.sql.moving import SqlSink, SqlSource
 from dibs.brokers.sql.ownership import CLAIM, Ownership
@@ -24,6 +25,7 @@ from dibs.errors import UnknownQueue
 from dibs.model.facts import Facts
 from dibs.model.message import Message
 from dibs.model.names import is_family
+from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter
 from dibs.text.commands import command
@@ -129,9 +131,9 @@ class SqlBroker:
         """See `Broker.dead_causes`."""
         yield from self._dead_letters(queue).causes(selection)
 
-    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Put dead letters back into `queue`, with the same id and attempt 1."""
-        return self._dead_letters(queue).replay(selection)
+        return self._dead_letters(queue).replay(selection, starts)
 
     def drop(self, queue: str, selection: Selection) -> int:
         """Delete dead letters."""
@@ -164,6 +166,26 @@ class SqlBroker:
         with self._engine.session() as session, transaction(session) as changing:
             session.connection.execute(_RESUME, (self._prefix + queue,))
             changing.wake([self._prefix + queue])
+
+    def pause_task(self, pause: PausedTask) -> None:
+        """See `Broker.pause_task`."""
+        set_pause(self._engine, self._ownership, pause.task, pause)
+
+    def resume_task(self, task: str) -> None:
+        """See `Broker.resume_task`."""
+        set_pause(self._engine, self._ownership, task, None)
+
+    def paused_tasks(self) -> list[PausedTask]:
+        """See `Broker.paused_tasks`."""
+        with self._engine.session() as session, session.read():
+            return list(pauses.read(session.connection, self._prefix, session.jobs.skew).values())
+
+    def retry(self, ids: Sequence[str]) -> int:
+        """See `Broker.retry`."""
+        if not ids:
+            return 0
+        with self._engine.session() as session, transaction(session, self._prefix, size=len(ids) * 256) as changing:
+            return changing.retry(ids)
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel waiting jobs at once, and ask the workers to cancel running ones. See `Broker.cancel`."""

@@ -12,6 +12,7 @@ from dibs.brokers.sql import cancels
 from dibs.brokers.sql.engine import WorkerSession
 from dibs.brokers.sql.gate import numbers
 from dibs.brokers.sql.gate.claimer import Claimer
+from dibs.brokers.sql.holding import Holder
 from dibs.brokers.sql.pruner import Pruner
 from dibs.brokers.sql.recorder import Recorder
 from dibs.brokers.sql.scheduler import SqlScheduler
@@ -57,6 +58,9 @@ class SqlConsumer:
         self._claimer = Claimer(self._connection, prefix, session.jobs)
         self._pruner = Pruner(session)
         self._recorder = Recorder(session, min(queues, default=prefix))
+        self._holder = Holder(session, self._queues, prefix)
+        #: See `QueueHead.has_pauses`.
+        self._has_pauses = False
         self._claims = self._shares = 0
         self._is_strict = False
         self._has_room = True
@@ -148,6 +152,19 @@ class SqlConsumer:
         self._pruner.prune(is_idle=self._has_room)  # first: a repair may keep failing on a full disk
         self._recorder.tend()
         self._session.repair(self._held)
+        if self._has_pauses:
+            self._holder.tend()
+
+    def without_paused(self, claimed: list[Delivery]) -> list[Delivery]:
+        """Set the jobs of paused tasks aside, and return the others. `receive` includes it."""
+        if not (claimed and self._has_pauses):
+            return claimed
+        for delivery in claimed:  # after an error they are strays, which the upkeep requeues
+            del self._held[delivery.receipt]
+        free = self._holder.sift(claimed)
+        self._held |= {each.receipt: each for each in free}
+        self._claimer.has_more |= len(free) < len(claimed)
+        return free
 
     def settle(self, outcomes: Settled) -> None:
         """Record outcomes in one transaction, or in several if space is short. See `Consumer.settle`."""
@@ -223,7 +240,7 @@ class SqlConsumer:
         ready, due = self._look()
         if not (ready or self._claimer.queues):
             return []
-        return self._session.claim(functools.partial(self._take, ready, due), limit)
+        return self.without_paused(self._session.claim(functools.partial(self._take, ready, due), limit))
 
     def _look(self) -> tuple[list[str], list[str]]:
         """Return the queues that have plain jobs to claim, and those among them that have due ones."""
@@ -231,6 +248,7 @@ class SqlConsumer:
             heads = self._session.jobs.peek(self._connection, self._queues_json)
             now = self._session.jobs.now()
             times = self._claimer.look(heads, now)
+        self._has_pauses = any(head.has_pauses for head in heads)
         due = [head.queue for head in heads if head.due is not None and head.due <= now]
         ready = [head.queue for head in heads if head.has_ready or head.queue in due]
         times += [head.due for head in heads if head.due is not None and head.due > now]

@@ -92,9 +92,9 @@ class DeadLetters:
                 if fits and _fits(selection, headers, task, reason, error):
                     yield task, reason, error, queries.read_time(died)
 
-    def replay(self, selection: Selection) -> int:
+    def replay(self, selection: Selection, starts: Iterator[int] | None) -> int:
         """Put the selected letters at the end of the queue, and return their number. See `Broker.replay`."""
-        count = self._change(lambda changing, places: changing.replay(self._queue, places), selection)
+        count = self._change(lambda changing, places: changing.replay(self._queue, places, starts), selection)
         if selection.ids and not count:
             with self._reading() as connection:
                 endings = queries.endings(connection, selection.ids, prefix=self._prefix)

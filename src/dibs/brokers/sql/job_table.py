@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.sql import rows
+from dibs.brokers.sql import pauses, rows
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.sql.settlement import FinishedRow, Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
@@ -53,6 +53,8 @@ class QueueHead(NamedTuple):
     #: When the first delayed job is due, in ms since 1970.
     due: int | None
     has_parked: int
+    #: Some task in the database is paused.
+    has_pauses: int
 
 
 class Removed(NamedTuple):
@@ -82,12 +84,12 @@ _INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 # Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
-_PEEK = """
+_PEEK = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 0 AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = 1 AND queue = value),
-       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value)
+       EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pauses.ANY}
 FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
-"""
+"""  # noqa: S608 -- of constants
 # Served by dibs_delayed, the earliest first.
 _PROMOTE = """
 UPDATE dibs_jobs SET state = 0 WHERE seq IN (

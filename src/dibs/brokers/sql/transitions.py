@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dibs.brokers import pacing
 from dibs.brokers.contract import CancelAnswer, PurgeState
-from dibs.brokers.sql import cancels, end_events, rows, runs, workers
+from dibs.brokers.sql import cancels, delays, end_events, pauses, rows, runs, workers
 from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
@@ -34,6 +34,7 @@ from dibs.model.headers import FLOW
 from dibs.model.keys import KEYS, read_keys
 from dibs.model.merging import Merges, is_debounced
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.pauses import PausedTask, next_check
 from dibs.model.selection import visible_tags
 from dibs.outcome import DeadLetter, Done, FannedOut, Released, RetryIn
 
@@ -275,6 +276,29 @@ class Transaction:
         self._cancel_requested()
         return answers
 
+    def set_pause(self, task: str, pause: PausedTask | None) -> None:
+        """Store a task's pause, or end it with None. A concurrent `apply_pauses` commits before this, or sees it."""
+        self._jobs.lock_flows(self._connection, None)
+        if pause is None:
+            pauses.remove(self._connection, self._prefix, task)
+        else:
+            pauses.store(self._connection, self._prefix, self._jobs.skew, pause)
+
+    def apply_pauses(self, jobs: Mapping[str, Sequence[str]]) -> None:
+        """Set waiting jobs aside if their task is paused, or else make them ready. `jobs` has ids by task."""
+        self._jobs.lock_flows(self._connection, None)
+        paused = pauses.read(self._connection, self._prefix, self._jobs.skew)
+        for task, ids in jobs.items():
+            if (pause := paused.get(task)) is None:
+                self._reschedule("resume", ids, now_ms())
+            else:
+                self._reschedule("set aside", ids, next_check(pause, now_ms(), delays.LONGEST))
+
+    def retry(self, ids: Sequence[str]) -> int:
+        """Make the delayed jobs among these ready, unless they are set aside. Return their number."""
+        self._jobs.lock_flows(self._connection, None)
+        return self._reschedule("retry", ids, now_ms())
+
     def purge(self, queue: str, state: PurgeState, most: int) -> int:
         """Delete at most `most` waiting jobs, and return their number."""
         self._jobs.lock_flows(self._connection, None)
@@ -283,12 +307,15 @@ class Transaction:
         self._end(_events(purged, "purged"), deleted=[job.id for job in purged])
         return len(purged)
 
-    def replay(self, queue: str, places: Sequence[Place]) -> int:
-        """Put dead letters at the end of their queue, at attempt 1. Return their number."""
+    def replay(self, queue: str, places: Sequence[Place], starts: Iterator[int] | None = None) -> int:
+        """Put dead letters at the end of their queue, at attempt 1. Return their number. See `Broker.replay`."""
         self._jobs.lock_flows(self._connection, None)
         self._jobs.lock_jobs(self._connection, [job_id for _, job_id in places])
         runs.add_dead(self._connection, places)
         ids = self._jobs.replay(self._connection, places)
+        if starts is not None:
+            dues = [(next(starts) + self._jobs.skew, [job_id]) for job_id in ids]
+            delays.move(self._connection, "spread", dues, self._jobs.now())
         pruning.forget_notes(self._connection, ids)
         pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._line_up([queue] * len(ids), ids, origin="death")
@@ -457,6 +484,13 @@ class Transaction:
         """
         parking.park(self._connection, self._jobs, ids, returning, origin)
         self.wake(set(queues), len(queues))
+
+    def _reschedule(self, change: delays.Change, ids: Sequence[str], due: int) -> int:
+        """Give waiting jobs another due time, by this machine's clock. Return how many were changed."""
+        self._jobs.lock_jobs(self._connection, ids)
+        queues = delays.move(self._connection, change, [(due + self._jobs.skew, ids)], self._jobs.now())
+        self._line_up(list(queues.values()), list(queues))
+        return len(queues)
 
     def _requeue(self, queues: Mapping[str, str]) -> int:
         """Complete a statement that took jobs from their holder. `queues` has the queue of each job by its id."""

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterable
 from typing import Any, cast
 
+from dibs.brokers.sql import pauses
 from dibs.brokers.sql.job_table import CLAIMED, INSERT_PLAIN, JobTable, plain_values
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import SCHEMA_VERSION
@@ -17,8 +18,8 @@ FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceErr
 #: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
 INSERT_ONE = f"{INSERT_PLAIN} SELECT {plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"  # noqa: S608 -- of constants
 #: A claim in one statement, which is faster for one job and slower for a hundred. It takes no job with keys. It takes
-#: nothing if the schema has changed, or if a due job may have to go first. Newer SQLite would turn an EXISTS for the
-#: version into a join, and then sort all ready jobs.
+#: nothing if the schema has changed, a task is paused, or a due job may have to go first. Newer SQLite would turn an
+#: EXISTS for the version into a join, and then sort all ready jobs.
 CLAIM_ALONE = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
@@ -26,6 +27,7 @@ UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
         AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
         AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
         AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2 AND line >= '')
+        AND NOT {pauses.ANY}
     ORDER BY priority DESC, seq LIMIT ?3)
 AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
 RETURNING {CLAIMED}

@@ -259,6 +259,14 @@ ADDITIONS = {
             name    TEXT NOT NULL,
             PRIMARY KEY (queue, started)
         ) STRICT, WITHOUT ROWID""",
+    "dibs_pauses": """
+        CREATE TABLE dibs_pauses (       -- the paused tasks
+            namespace TEXT NOT NULL,
+            task      TEXT NOT NULL,
+            since     INTEGER NOT NULL,
+            until     INTEGER,           -- NULL: until it is resumed
+            PRIMARY KEY (namespace, task)
+        ) STRICT, WITHOUT ROWID""",
 }
 
 _MISSING = """

@@ -19,6 +19,7 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.facts import Facts
 from dibs.model.headers import FLOW
 from dibs.model.names import family_of, is_family
+from dibs.model.pauses import PausedTask
 from dibs.schedules.info import ScheduleInfo
 from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
@@ -63,6 +64,7 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     declared: Sequence[Definition] = ()
     queues: list[QueueInfo] = []
     workers: list[WorkerInfo] = []
+    pauses: list[PausedTask] = []
     gate: GateReport = GateReport(limits=[])
     flows: FlowSummary = FlowSummary()
     schedules: list[ScheduleInfo] = []
@@ -144,7 +146,7 @@ def gather(
         gating=gating,
         declared=schedules,
     )
-    counts = (_ask_workers, _ask_queues, _ask_gate, _ask_flows)
+    counts = (_ask_workers, _ask_queues, _ask_pauses, _ask_gate, _ask_flows)
     for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules):
         try:
             scene = ask(scene, broker, [queue.name for queue in queues])
@@ -181,6 +183,11 @@ def _ask_workers(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) ->
     # Otherwise the checks would conclude that no worker answers.
     facts = msgspec.structs.replace(scene.facts, has_workers=False)
     return msgspec.structs.replace(scene, facts=facts, troubles=[*scene.troubles, roll_call.no_workers])
+
+
+def _ask_pauses(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    del names
+    return msgspec.structs.replace(scene, pauses=broker.paused_tasks()) if scene.facts.has_queues else scene
 
 
 def _ask_gate(scene: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:

@@ -6,6 +6,15 @@ CREATE TABLE dibs_queues (
     paused integer NOT NULL DEFAULT 0  -- 1: nothing of it is started
 );
 
+-- The paused tasks.
+CREATE TABLE dibs_pauses (
+    namespace text COLLATE "C" NOT NULL,
+    task      text COLLATE "C" NOT NULL,
+    since     bigint NOT NULL,
+    until     bigint,  -- NULL: until it is resumed
+    PRIMARY KEY (namespace, task)
+);
+
 -- The apps that declared a queue whose name does not show its namespace.
 CREATE TABLE dibs_owners (
     queue     text COLLATE "C" NOT NULL,

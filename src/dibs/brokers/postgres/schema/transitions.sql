@@ -207,7 +207,8 @@ CREATE TYPE dibs_claimed_1 AS (
     properties text, error text, body bytea, seq bigint, returns integer
 );
 
--- Makes due jobs ready, and then claims at most `wanted`. The last row is not a job: its `id` is the new bookmark.
+-- Makes due jobs ready, and then claims at most `wanted`. The last row is not a job: its `id` is the new bookmark,
+-- and its `priority` is 1 if any task is paused.
 CREATE FUNCTION dibs_claim_1(of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text)
 RETURNS SETOF dibs_claimed_1 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -257,6 +258,7 @@ BEGIN
         END LOOP;
     END;
     last.id := mark;
+    last.priority := (EXISTS (SELECT FROM dibs_pauses WHERE namespace >= ''))::integer;
     RETURN NEXT last;
 END $$;
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
+
+from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.admin.browser import Receipt
 from dibs.brokers.rabbitmq.admin.deadscan import DeadScan
@@ -55,7 +57,7 @@ class DeadQueue:
         if after is not None and after not in passed:
             yield from self.each(selection, after=None)
 
-    def replay(self, selection: Selection) -> int:
+    def replay(self, selection: Selection, starts: Iterator[int] | None) -> int:
         """Enqueue the selected dead letters again, and delete each batch after its confirm.
 
         A crash in between leaves some jobs both ready and dead, and loses none.
@@ -71,6 +73,8 @@ class DeadQueue:
                     at = now_ms()  # later outcomes belong to the replay
                     messages = [wire.without_history(received.message, at) for _, received in chosen.values()]
                     self._revoke(messages)
+                    if starts is not None:
+                        messages = [replace(message, due=next(starts)) for message in messages]
                     self._producer().publish(replay_batch(messages, self._names), self._timeout)
                     for queue, ids in _by_queue(received for _, received in chosen.values()):
                         self._record(Replayed(ids, queue, at))

@@ -27,10 +27,11 @@ from dibs.brokers.rabbitmq.queues.precedence import Precedence
 from dibs.brokers.rabbitmq.queues.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.brokers.schedules import Scheduler
-from dibs.errors import AccessRefused, DibsError
+from dibs.errors import AccessRefused, DibsError, ReceiptLost
 from dibs.model.backoff import Backoff
 from dibs.model.keys import Declared
-from dibs.model.message import Delivery, Message
+from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.pauses import in_force, next_check, split_paused
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.members import Member
 
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
 _SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
 #: The round trips allowed for subscribing and receiving a plain job, and the maximum of that time in seconds.
 _ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
+#: Seconds for which a job of a paused task is delayed each time that it arrives.
+_PAUSE_DELAY = 30.0
 
 
 class GatedConsumer(RabbitConsumer):
@@ -88,6 +91,23 @@ class GatedConsumer(RabbitConsumer):
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries of both kinds. See `Consumer.receive`."""
         self._check_process()
+        received = self._receive_both(limit)
+        return self._without_paused(received) if self._context.control.pauses and received else received
+
+    def _without_paused(self, received: list[Delivery]) -> list[Delivery]:
+        """Requeue the jobs of paused tasks with a delay, unless they are cancelled. Return the others."""
+        now, cancelled = now_ms(), {each.receipt for each in self.cancelled()}
+        pauses = in_force(self._context.control.pauses.values(), now)
+        free, stopped = split_paused([each for each in received if each.receipt not in cancelled], pauses, now)
+        if not stopped:
+            return received
+        delays = {task: (next_check(pause, now, _PAUSE_DELAY) - now) / 1000 for task, pause in pauses.items()}
+        with contextlib.suppress(ReceiptLost):  # the server has requeued those
+            self.settle([(each, RetryIn(delays[pause.task], each.message)) for each, pause in stopped])
+        self._mailbox.wake()  # the worker still has room
+        return free + [each for each in received if each.receipt in cancelled]
+
+    def _receive_both(self, limit: int) -> list[Delivery]:
         if not self.uses_gate:
             plain = self._receiver.receive(limit)
             # The gate may have been found just now, and the line above has consumed the wake-up.

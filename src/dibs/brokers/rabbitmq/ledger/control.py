@@ -1,6 +1,6 @@
 """The control stream: cancel, pause and resume requests, written with a confirm and read by every consumer.
 
-The last entry for a queue wins. A cancel never expires, because a delayed job may arrive over a year later.
+The last entry for a queue or task wins. A cancel never expires, because a delayed job may arrive over a year later.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import Connection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.ledger import entries
-from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, RateSet, Replayed
+from dibs.brokers.rabbitmq.ledger.entries import Cancel, Entry, InUse, LimitSet, Pause, RateSet, Replayed, TaskPause
 from dibs.brokers.rabbitmq.ledger.fitting import fit_entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, Start, StreamReader, end_of, offset_at
 from dibs.brokers.rabbitmq.ledger.streams import CRASHES, Streams
 from dibs.errors import BrokerError, LedgerUnavailable
 from dibs.model.backoff import Backoff
 from dibs.model.message import Message, is_its_own, now_ms
+from dibs.model.pauses import PausedTask
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -111,7 +112,7 @@ def _means(at: int, id: str, enqueued: int | None) -> bool:  # noqa: A002
 
 
 class ControlState:
-    """The paused queues and cancelled jobs. Only the I/O thread writes them; other threads may read them."""
+    """The pauses and the cancelled jobs. Only the I/O thread writes them; other threads may read them."""
 
     def __init__(self, streams: Streams, on_news: Callable[[], None]) -> None:
         """Start empty. Once the stream is read to its end, `on_news` is called after each change."""
@@ -131,6 +132,8 @@ class ControlState:
         self._crashes, self._is_down = 0, False
         #: Queues, without the namespace.
         self.paused: frozenset[str] = frozenset()
+        #: By task, including those that have ended by themselves. A change replaces the dictionary.
+        self.pauses: dict[str, PausedTask] = {}
         #: The time of the last cancel request for each job id.
         self.cancels: dict[str, int] = {}
         #: The numbers and rates that were set by hand, by the limit's name. A change replaces the dictionary.
@@ -229,7 +232,7 @@ class ControlState:
         if end < self._next:  # it was deleted meanwhile, and is another one
             self._next = 0
         if not self._next:
-            self.paused, self.cancels, self.limits, self.rates = frozenset(), {}, {}, {}
+            self.paused, self.pauses, self.cancels, self.limits, self.rates = frozenset(), {}, {}, {}, {}
         reader = await StreamReader.open(connection, stream, start=self._next or "first", on_batch=self._take)
         try:
             while self._next < end:  # however long it takes: by half of it, jobs would run that were cancelled
@@ -301,5 +304,8 @@ class ControlState:
                         self.paused |= {queue}
                     case Pause(queue=queue):
                         self.paused -= {queue}
+                    case TaskPause(task=task, is_paused=is_paused, at=at, until=until):
+                        pauses = {**self.pauses, task: PausedTask(task=task, since=at, until=until)}
+                        self.pauses = {name: each for name, each in pauses.items() if is_paused or name != task}
                     case _:
                         continue  # of a later version

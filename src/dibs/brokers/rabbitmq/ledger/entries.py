@@ -224,6 +224,15 @@ class Acted(msgspec.Struct, frozen=True, tag=70, array_like=True):
     record: bytes
 
 
+class TaskPause(msgspec.Struct, frozen=True, tag=33, array_like=True):
+    """In `dibs.control`: a task is paused, or resumed. The last entry counts."""
+
+    task: str
+    is_paused: bool
+    at: int
+    until: int | None = None
+
+
 class Awaiting(msgspec.Struct, frozen=True, tag=40, array_like=True):
     """A job waits for its inputs, or no longer does. The entry with the highest version, then time, counts."""
 
@@ -278,6 +287,7 @@ Entry = (
     | Merged
     | LimitSet
     | RateSet
+    | TaskPause
     | InUse
     | Awaiting
     | ReleaseSeen

@@ -1,0 +1,100 @@
+"""The part of `app.control` that changes when jobs start: paused tasks, early retries, replays with a rate."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, cast
+
+from dibs.brokers.contract import Broker
+from dibs.client import audit
+from dibs.client.search import JobFilters, check_text, find_jobs, select_jobs
+from dibs.errors import BadOption, UsageError
+from dibs.model.amounts import check_number, check_seconds
+from dibs.model.message import LONGEST_DELAY, now_ms
+from dibs.model.names import check_task_name
+from dibs.model.pauses import PausedTask
+from dibs.text import notices
+from dibs.text.spelling import did_you_mean
+
+#: The jobs that one transaction of a retry changes.
+_BATCH = 1000
+#: The lowest and the highest rate of a replay, per second.
+_SLOWEST, _FASTEST = 0.001, 1_000_000
+_RETRY_FILTERS = ("queue", "task", "tags", "error")
+
+
+def pause_task(
+    broker: Broker, task: str, duration: float | dt.timedelta | None, *, known: Collection[str], has_app: bool
+) -> None:
+    """See `Control.pause_task`. `known` has the app's tasks."""
+    _check_target(broker, task, has_app=has_app)
+    now, until, details = now_ms(), None, ""
+    if duration is not None:
+        seconds = check_seconds("duration", duration, 1, rule="from 1 second to 400 days")
+        until, details = now + round(seconds * 1000), f"for {dt.timedelta(seconds=round(seconds))}"
+    if known and task not in known:
+        notices.log(f"Pausing {task!r}, which is not a task of this app.{did_you_mean(task, known)}")
+    broker.pause_task(PausedTask(task=task, since=now, until=until))
+    audit.record(broker, "pause-task", [task], details=details)
+
+
+def resume_task(broker: Broker, task: str, *, has_app: bool) -> None:
+    """See `Control.resume_task`."""
+    _check_target(broker, task, has_app=has_app)
+    broker.resume_task(task)
+    audit.record(broker, "resume-task", [task])
+
+
+def _check_target(broker: Broker, task: str, *, has_app: bool) -> None:
+    """Check the name. A tool without an app is refused if there may be namespaces, which would not see its pause."""
+    check_task_name(check_text("task", task))
+    if has_app:
+        return
+    if broker.capabilities.lists_queues and (dotted := [info.name for info in broker.queues() if "." in info.name]):
+        raise UsageError(
+            f"Queue {dotted[0]!r} may belong to an app with a namespace, and each namespace has its own paused "
+            "tasks. Name the app with --app or DIBS_APP. Nothing was changed."
+        )
+
+
+def retry(broker: Broker, filters: Mapping[str, Any], *, is_all: object) -> int:
+    """Start the selected jobs that wait for a retry, and return their number. See `Control.retry`."""
+    for name, value in filters.items():
+        if name not in _RETRY_FILTERS:
+            raise BadOption(f"Unknown filter {name!r}. The filters are {', '.join(_RETRY_FILTERS)}.")
+        if not value:
+            raise BadOption(f"{name}={value!r}: a filter must have a value. Nothing was changed.")
+    if (is_all is True) == bool(filters):
+        raise BadOption(
+            "Pass either a filter, or all=True for every job that waits for a retry. Nothing was changed."
+        )
+    delayed = cast("JobFilters", {**filters, "status": "delayed"})
+    select_jobs(delayed)  # the audit needs valid filters
+    queues = [filters["queue"]] if "queue" in filters else []
+    details = audit.describe_filters(filters)
+    return audit.counted(broker, "retry", queues, lambda: _retry_pages(broker, delayed), details=details)
+
+
+def _retry_pages(broker: Broker, delayed: JobFilters) -> int:
+    count, after = broker.retry(()), None  # a broker that cannot retry refuses before its ledger is read
+    while True:  # newest first, so a job that fails again meanwhile is not met again
+        page = find_jobs(broker.ledger, delayed, limit=_BATCH, after=after, timeout=None)
+        count += broker.retry([job.id for job in page.jobs if job.attempt > 1])
+        if (after := page.next) is None:
+            return count
+
+
+def spread(per_second: float | None) -> Iterator[int] | None:
+    """Return the start times for a replay with this rate, in ms since 1970, or raise `BadOption`."""
+    if per_second is None:
+        return None
+    return _starts(1000 / check_number("per_second", per_second, _SLOWEST, _FASTEST, "from 0.001 to 1,000,000"))
+
+
+def _starts(step: float) -> Iterator[int]:
+    start = 0.0
+    while True:
+        now = now_ms()
+        start = min(max(start + step, now), now + LONGEST_DELAY * 1000)  # a slow replay must not cause a burst
+        yield round(start)

@@ -1,0 +1,33 @@
+"""Findings about paused tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+
+from dibs.ledger.snapshot import WorkerInfo
+from dibs.tools.doctor.finding import Finding, count
+from dibs.tools.doctor.snapshot import DoctorSnapshot
+from dibs.tools.doctor.workers import report_too_old
+
+
+def check(scene: DoctorSnapshot) -> Iterator[Finding]:
+    """Yield the findings."""
+    for pause in scene.pauses:
+        waiting = sum(number for (_, task), number in scene.backlog.counts.items() if task == pause.task)
+        end = "the task is resumed" if pause.until is None else "the pause ends by itself, or the task is resumed"
+        yield Finding(
+            name="task-paused",
+            severity="warning" if waiting else "note",
+            what=f"Task {pause.task!r} is paused"
+            + (f" and has {count(waiting, 'waiting job')}." if waiting else "."),
+            why=f"Its jobs will not start until {end}.",
+            mend=scene.command("resume", task=pause.task),
+        )
+    if scene.pauses:
+        yield from report_ignoring(scene.workers, {pause.task for pause in scene.pauses})
+
+
+def report_ignoring(workers: Sequence[WorkerInfo], tasks: Collection[str]) -> Iterator[Finding]:
+    """Name the workers that may have one of these tasks, and are too old to see its pause."""
+    serving = [worker for worker in workers if worker.tasks is None or not set(worker.tasks).isdisjoint(tasks)]
+    yield from report_too_old(serving, "paused tasks", "They still run the jobs of a paused task.", needs="0.3")
