@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import datetime as dt
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, add_range, open_app, print_json, print_table, typed_range
-from dibs.cli.formatting import clock, count, span
+from dibs.cli.formatting import clock, count, iso, span
 from dibs.text.commands import command
 from dibs.text.escaping import visible
 
@@ -22,9 +23,12 @@ The range is rounded outwards: to minutes for the last two days, and to hours
 for the last thirty. A run is counted a few seconds after it has ended.
 """
 _EPILOG = """\
-JSON output (an object; times are milliseconds since 1970, durations are
-milliseconds):
-  start, end            the range after rounding
+examples:
+  dibs tasks
+  dibs tasks --from 02:00 --to 03:00
+
+JSON output (times are in UTC, durations are milliseconds):
+  from, to              the range after rounding
   before                the start of the period before; null if it is too old
   tasks                 task, runs, failed, ran, share, median, p95 of each
   tasks[].before        the same for the period before, or null
@@ -52,14 +56,14 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the table."""
-    import msgspec  # noqa: PLC0415
+    from dibs.cli.catching_up import catching_up  # noqa: PLC0415
 
     asked = typed_range(options, _DEFAULT)
-    with open_app(options) as app:
+    with open_app(options) as app, catching_up(app.broker.ledger):
         report = app.control.tasks(since=asked.since, until=asked.until)
         location = app.broker.location
     if options.json:
-        print_json(msgspec.to_builtins(report))
+        print_json(_as_json(report))
         return 0
     print(location)
     if report.start == report.end:
@@ -74,6 +78,19 @@ def run(options: argparse.Namespace) -> int:
     for line in (*_remarks(report, options), *_next_steps(report, shown, options)):
         print(line)
     return 0
+
+
+def _as_json(report: TaskReport) -> dict[str, Any]:
+    from msgspec import to_builtins  # noqa: PLC0415
+
+    return {
+        "from": iso(report.start, dt.UTC),
+        "to": iso(report.end, dt.UTC),
+        "before": iso(report.before, dt.UTC),
+        "tasks": to_builtins(report.tasks),
+        "releases": [to_builtins(release) | {"at": iso(release.at, dt.UTC)} for release in report.releases],
+        "missing": report.missing,
+    }
 
 
 def _row(stats: TaskStats, report: TaskReport) -> dict[str, Any]:
