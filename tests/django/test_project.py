@@ -164,13 +164,15 @@ def test_the_dashboard_acts_on_another_backend_in_the_file_of_atomic_requests(pr
         call_command("migrate")
         client = Client()
         login = client.get("/a/b/").url
-        client.force_login(User.objects.create_superuser("root"))
+        client.force_login(User.objects.create_superuser("ada"))
         (token,) = client.get("/a/b/queues").cookies.values()
         done = client.post("/a/b/act", f"do=pause+default&token={token.value}", "application/x-www-form-urlencoded")
-        print(login, done["location"], [queue.is_paused for queue in get_app("other").control.queues()])
+        (record,) = get_app("other").control.audit()
+        print(login, done["location"], [queue.is_paused for queue in get_app("other").control.queues()], end=" ")
+        print(record.user, record.is_verified, record.origin)
     """)
 
-    assert found == "/accounts/login/?next=/a/b/ /a/b/?did=pause&n=1 [True]"
+    assert found == "/accounts/login/?next=/a/b/ /a/b/?did=pause&n=1 [True] ada True 127.0.0.1"
 
 
 @pytest.mark.parametrize("runner", ["pytest", "unittest"])

@@ -119,6 +119,9 @@ def test_keys_pause_and_resume_a_queue_once_confirmed(
     tmux.press("y")
     tmux.wait("mail +paused ", gone=True)
     assert not any(info.is_paused for info in app.broker.queues())
+    until(
+        lambda: [(each.action, each.source) for each in app.control.audit()] == [("resume", "top"), ("pause", "top")]
+    )
 
 
 def test_keys_cancel_what_runs_and_replay_what_is_dead(
