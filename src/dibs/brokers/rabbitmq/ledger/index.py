@@ -40,6 +40,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     RateSet,
     ReleaseSeen,
     Replayed,
+    TaskPause,
 )
 from dibs.brokers.rabbitmq.ledger.history import CANCELLED, DONE, JobHistory
 from dibs.brokers.rabbitmq.ledger.rows import COLUMNS
@@ -270,7 +271,7 @@ class Index:
                 case Purged():
                     self._mark(entry.queue, purged=entry.at)
                     wide[entry.queue, "purged"] = None
-                case Cancel() | Pause() | LimitSet() | RateSet() | InUse():
+                case Cancel() | Pause() | LimitSet() | RateSet() | TaskPause() | InUse():
                     pass  # belongs into the other stream
                 case Moved() | Acted():
                     pass  # each moved job has told that it was handed over, and an action changes no job
