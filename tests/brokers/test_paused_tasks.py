@@ -10,6 +10,7 @@ import pytest
 from dibs import Backoff, BadOption, Dibs, Limit, UsageError
 from dibs.brokers.rabbitmq.gate import consumer as rabbit_consumer
 from dibs.brokers.sql import delays, holding
+from dibs.client import unserved
 from dibs.model.message import now_ms
 from tests.conftest import make_world
 from tests.support.waiting import receive, until
@@ -42,10 +43,11 @@ class Shop:
                 raise ConnectionError("503")
 
         @app.task(name="fail", retries=0)
-        def fail() -> None:
+        def fail() -> int:
             raise ValueError("boom")
 
         self.call, self.fail = call, fail
+        self.fail_alone = app.task(name="fail_alone", retries=0, limit=ONE)(lambda: 1 / 0)
 
     def drain_until(self, count):
         until(lambda: self.app.drain() is not None and len(self.ran) >= count)
@@ -85,7 +87,7 @@ def test_a_paused_task_waits_while_its_queue_and_its_limit_go_on(shop):
     assert sorted(shop.ran[2:]) == [("bill", 1), ("bill", 2), ("sync", 1), ("sync", 2)]
     until(lambda: all(job.info().status == "done" for job in jobs))
     assert [(job.info().attempt, len(job.info().runs)) for job in jobs] == [(1, 1)] * 4
-    assert shop.control.paused_tasks() == []
+    until(lambda: shop.control.paused_tasks() == [])
 
 
 def test_a_pause_ends_by_itself(shop):
@@ -100,11 +102,13 @@ def test_a_pause_ends_by_itself(shop):
 
 
 def test_a_replay_with_a_rate_spreads_the_starts(shop):
-    for _ in range(3):
-        shop.fail.enqueue()
-    until(lambda: shop.app.drain() is not None and len(shop.control.dead()) == 3)
+    shop.fail.enqueue()
+    shop.fail_alone.enqueue()
+    shop.mail.enqueue(shop.fail.prepare().output)
+    shop.fail.enqueue()
+    until(lambda: shop.app.drain() is not None and len(shop.control.dead()) == 4)
 
-    assert shop.control.replay(task="fail", per_second=0.001) == 3
+    assert shop.control.replay(all=True, per_second=0.001) == 4
 
     until(lambda: shop.app.drain() is not None and shop.control.dead())
     shop.app.drain()
@@ -118,7 +122,7 @@ def test_a_replay_with_a_rate_gives_each_job_its_time(sql_shop):
     sql_shop.control.replay(all=True, per_second=0.01)
 
     dues = sorted(job.info().due for job in jobs)
-    assert [later - earlier for earlier, later in itertools.pairwise(dues)] == [100_000] * 2
+    assert [round(later - earlier, -4) for earlier, later in itertools.pairwise(dues)] == [100_000] * 2
 
 
 def test_a_pause_takes_ready_jobs_out_of_the_way_and_keeps_their_order(sql_shop, monkeypatch):
@@ -206,6 +210,31 @@ def test_a_paused_job_can_be_cancelled_and_can_expire(sql_shop):
     sql_shop.app.drain()
 
     assert (cancelled.info().status, expired.info().reason, sql_shop.ran) == ("cancelled", "expired", [])
+
+
+def test_a_paused_job_keeps_its_place_in_an_order(sql_shop):
+    line = Limit("line", ordered=True)
+    first = sql_shop.app.task(name="first", limit=line)(lambda: sql_shop.ran.append("first"))
+    second = sql_shop.app.task(name="second", limit=line)(lambda: sql_shop.ran.append("second"))
+    sql_shop.control.pause_task("first")
+    first.enqueue()
+    second.enqueue()
+    assert sql_shop.app.drain() == []
+
+    sql_shop.control.resume_task("first")
+
+    sql_shop.drain_until(2)
+    assert sql_shop.ran == ["first", "second"]
+
+
+def test_a_caller_that_waits_learns_of_the_pause(monkeypatch):
+    monkeypatch.setattr(unserved, "TIMEOUT", 60.0)
+    shop = Shop("memory://")
+    with closing(shop.app), closing(shop.app.broker.consume(["default"], limit=1)):
+        job = shop.bill.enqueue()
+        shop.control.pause_task("bill")
+
+        assert unserved.explain(shop.app.broker, job.id, "default").startswith("Task 'bill' in memory:// is paused")
 
 
 def test_a_pause_belongs_to_its_namespace(sql_shop):

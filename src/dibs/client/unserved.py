@@ -1,4 +1,4 @@
-"""Tells a caller that waits for a result when no worker consumes the job's queue, or that of an input.
+"""Tells a caller that waits for a result when its task is paused, or no worker consumes its queue or an input's.
 
 The broker is asked in a thread, so a silent broker cannot hold up a timeout. Callers share one answer per queue.
 """
@@ -91,6 +91,10 @@ def explain(broker: Broker, job_id: str, queue: str) -> str:
         return ""
     if answer := inquiry.ask(("queue", queue), lambda: _examine(broker, queue), deadline):
         return answer
+    if inquiry.ask(("pauses", ""), lambda: "some" if broker.paused_tasks() else "", deadline) and (
+        answer := inquiry.ask(("pause", job_id), lambda: _find_pause(broker, job_id), deadline)
+    ):
+        return answer
     if not inquiry.ask(("flows", ""), lambda: "some" if broker.flows.summary().pending_jobs else "", deadline):
         return ""
     other = inquiry.ask(("input", job_id), lambda: _find_input_queue(broker, job_id), deadline)
@@ -108,6 +112,13 @@ def report(broker: Broker, job_id: str, queue: str) -> bool:
 def _find_queue(broker: Broker, job_id: str) -> str:
     found = broker.ledger.job(job_id)
     return "" if found is None else found.queue
+
+
+def _find_pause(broker: Broker, job_id: str) -> str:
+    found = broker.ledger.job(job_id)
+    if found is None or found.status == "running" or all(each.task != found.task for each in broker.paused_tasks()):
+        return ""
+    return f"Task {found.task!r} in {broker.location} is paused."
 
 
 def _find_input_queue(broker: Broker, job_id: str) -> str:

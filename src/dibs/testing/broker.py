@@ -186,7 +186,9 @@ class _Ledger(SqlLedger):
 
     def _pending(self, recorded: RecordedJob) -> ResultPending:
         job, status = recorded.read()
-        if status == "delayed":
+        if any(pause.task == job.task for pause in self._broker.paused_tasks()):
+            why = "Its task is paused. Call app.control.resume_task()."
+        elif status == "delayed":
             cause = "retry" if job.attempt > 1 else "debounce" if is_debounced(job) else "delay"
             why = f"It waits for its {cause}. Call the sandbox's advance()."
         elif status == "pending":
