@@ -48,6 +48,7 @@ def test_a_probe_names_the_queues_that_nobody_consumes(shell: Shell) -> None:
             "delayed": 0,
             "dead": 1,
             "paused": [],
+            "paused_tasks": [],
             "without_consumers": ["fragile", "plain"],
         }
         assert shell.dibs("status", "--check", "default", "--app", "tasks:app").code == 0

@@ -1,0 +1,77 @@
+"""`dibs pause --task`, `dibs retry` and `dibs dead replay --per-second`."""
+
+from contextlib import closing
+
+from dibs import Backoff, WorkerInfo
+from dibs.tools.doctor.pauses import report_ignoring
+
+
+def test_a_paused_task_is_shown_until_it_is_resumed(shell):
+    job_id = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
+
+    paused = shell.ok("pause", "--task", "add", "--for", "2h").out
+
+    assert paused.startswith("paused task tasks.add until 2")
+    assert paused.endswith("To resume it: dibs resume --task tasks.add\n")
+    assert "task tasks.add is paused since 2" in shell.ok("job", job_id).out
+    assert "paused tasks: tasks.add" in shell.ok("status").out
+    assert "Task 'tasks.add' is paused and has 1 waiting job." in shell.dibs("doctor").out
+    assert shell.ok("resume", "--task", "add").out == "resumed task tasks.add\n"
+    assert shell.counts("default") == (1, 0, 0)
+    with closing(shell.open()) as app:
+        assert [(each.action, each.details) for each in app.control.audit()] == [
+            ("resume-task", ""),
+            ("pause-task", "for 2:00:00"),
+        ]
+
+
+def test_a_pause_that_would_stop_nothing_is_refused(shell):
+    shell.ok("enqueue", "tasks:app.add", "1")
+
+    assert "Did you mean 'tasks.add'?" in shell.refused("pause", "--task", "addd")
+    assert "but not both" in shell.refused("pause", "default", "--task", "add")
+    assert "--for needs --task" in shell.refused("pause", "default", "--for", "1h")
+    shell.ok("pause", "shop.mail")
+    assert "Name the app with --app" in shell.refused("pause", "--task", "add")
+
+
+def test_only_old_workers_that_have_the_task_are_named():
+    def worker(name, version, tasks):
+        return WorkerInfo(
+            worker=name, host="", pid=1, version=version, app="", started=0, at=0, queues=[], slots=1, tasks=tasks
+        )
+
+    workers = [worker("old", "0.2.0", ["bill"]), worker("other", "0.2.0", []), worker("new", "0.3.0", ["bill"])]
+
+    (finding,) = report_ignoring(workers, ["bill"])
+
+    assert finding.what == "These workers are too old for paused tasks: old (0.2.0)."
+
+
+def test_retry_selects_by_the_group_of_the_last_error(shell):
+    with closing(shell.open()) as app:
+
+        @app.task(name="call", backoff=Backoff(first=3600, limit=3600))
+        def call(is_down: bool) -> None:
+            raise ConnectionError if is_down else KeyError
+
+        down, broken = call.enqueue(True), call.enqueue(False)
+        app.drain()
+
+        assert shell.ok("retry", "--error", down.info().error_group).out.startswith("retried 1\n")
+
+        assert (down.status(), broken.status()) == ("ready", "delayed")
+        assert "or with --all" in shell.refused("retry")
+
+
+def test_the_queues_of_a_replay_share_its_rate(shell):
+    with closing(shell.open()) as app:
+        fail = app.get_task("tasks.fail")
+        app.queue("other")
+        jobs = [fail.enqueue(), fail.using(queue="other").enqueue()]
+        app.drain()
+
+        ran = shell.ok("dead", "replay", "--all", "--per-second", "0.001", "--yes")
+
+        assert ran.out == "replayed 2, at 0.001 per second; the last starts in 16m 40s\n"
+        assert sorted(job.status() for job in jobs) == ["delayed", "ready"]
