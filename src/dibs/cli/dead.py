@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from dibs.app import Dibs
 
 #: What a table of the dead takes beside its names and errors, and what an error has at least.
-_TABLE_REST, _LEAST_ERROR = 37, 20
+_TABLE_REST, _LEAST_ERROR = 25, 20
 
 T = TypeVar("T")
 

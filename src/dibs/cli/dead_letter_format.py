@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 _HEAD = (
     "id", "queue", "task", "reason", "died", "worker", "attempts", "crashes", "enqueued", "priority", "content_type",
 )  # fmt: skip
+#: A summary shows the group's id if it has so many characters for that and the error.
+_ROOM_FOR_GROUP = 40
 
 
 def as_json(letter: DeadLetter) -> dict[str, Any]:
@@ -108,7 +110,9 @@ def as_summary(groups: Iterable[LetterGroup], queue: str) -> list[dict[str, Any]
 
 
 def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
-    """Format a row of `as_summary` for a table. The error is truncated to `room` characters."""
+    """Format a row of `as_summary` for a table. The error and, if it fits, the group share `room` characters."""
+    group = {"group": row["group"]} if room >= _ROOM_FOR_GROUP else {}
+    room -= sum(len(each) + 2 for each in group.values())
     error = row["error"] if len(row["error"]) <= room else row["error"][: room - 1] + "…"
     return {
         "queue": row["queue"],
@@ -116,7 +120,7 @@ def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
         "reason": row["reason"] or "-",
         "count": row["count"],
         "newest": age(row["newest"], now),
-        "group": row["group"],
+        **group,
         "error": error,
     }
 
