@@ -36,7 +36,8 @@ CREATE INDEX dibs_error_counts_in_order ON dibs_error_counts (span, start, queue
 
 -- The group of each dead letter.
 CREATE TABLE dibs_letters (
-    letter      bigint PRIMARY KEY,  -- its seq
+    letter      bigint,  -- its seq
     died        bigint NOT NULL,
-    error_group text COLLATE "C" NOT NULL
+    error_group text COLLATE "C" NOT NULL,
+    PRIMARY KEY (letter) INCLUDE (died, error_group)
 ) WITH (vacuum_truncate = off);
