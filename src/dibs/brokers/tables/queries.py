@@ -45,6 +45,8 @@ _END = 2**63 - 1
 _LAST_CHARACTER = "\U0010ffff"
 #: Up to this many jobs in the selected states are read one by one. If there are more, the newest jobs have enough.
 _FEW = 20_000
+#: More seconds for a search by a group of errors, which first goes through the index of all dead letters.
+_GROUP_BUDGET = 0.5
 #: The candidates that one statement checks.
 _CHECKED_AT_ONCE = 100
 #: The rows that one statement of a scan returns. A server computes all of them, even if the reader needs fewer.
@@ -165,6 +167,11 @@ _PLACES = (
     "SELECT seq FROM dibs_jobs WHERE state = 4 AND state >= 4 AND +seq < :before LIMIT :few",
     "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
 )
+# Served by dibs_dead, and by the primary key of dibs_letters.
+_PLACES_IN_GROUP = f"""
+SELECT seq FROM dibs_jobs WHERE state = 3 AND queue BETWEEN :low AND :high AND +seq < :before
+AND coalesce({LETTER_GROUP}, :error) = :error LIMIT :few
+"""  # noqa: S608
 # Served by dibs_delayed, with one lookup per queue.
 _MARKED_PLACES = """
 SELECT seq FROM dibs_jobs WHERE state = 1 AND due = :mark AND +seq < :before
@@ -264,6 +271,7 @@ def jobs(
     if selection.error is not None:
         asked = _SELECTABLE if selection.statuses is None else selection.statuses
         selection = msgspec.structs.replace(selection, statuses=frozenset(asked) - {"done", "cancelled"})
+        deadline += _GROUP_BUDGET
     statuses = selection.statuses
     wanted = {
         "statuses": None if statuses is None else sum(1 << _SELECTABLE.index(status) for status in statuses),
@@ -382,7 +390,8 @@ def _in_group(
     while batch := list(islice(candidates, _SCANNED_AT_ONCE)):
         rows = connection.execute(BY_SEQ, (json.dumps([seq for _, seq in batch if seq is not None]),)).fetchall()
         fit = {row.seq for row in starmap(_Summary, rows) if _to_info(row, now=now, prefix="").error_group == group}
-        yield from ((position, seq if seq in fit else None) for position, seq in batch)
+        yield from ((position, seq) for position, seq in batch if seq in fit)
+        yield batch[-1][0], None  # the only place to stop, so that no page repeats the work of another
 
 
 def _scan(connection: Connection, statement: str, wanted: dict[str, Any]) -> Iterator[tuple[int, int | None]]:
@@ -419,7 +428,8 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
     states = {_STATUSES.index(status) for status in selection.statuses if status != "pending"}
     if 0 in states:
         states.add(_DELAYED)  # their time may have come
-    searches = [(_PLACES[state], wanted) for state in states]
+    is_of_group = selection.error is not None
+    searches = [(_PLACES_IN_GROUP if is_of_group and state == _DEAD else _PLACES[state], wanted) for state in states]
     if _DELAYED not in states:
         marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
         searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks]
