@@ -138,10 +138,13 @@ def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
 
 
 def forget(connection: Connection, now: int) -> None:
-    """Merge the minutes that are too old into hours, and delete the hours that are too old."""
+    """Merge the minutes that are too old into hours, and delete the hours and counts of errors that are too old."""
+    from dibs.brokers.tables import error_counts  # noqa: PLC0415 -- producers do not need it
+
     connection.execute(ADD_HOURS, (oldest(MINUTE, now),))
     connection.execute(_PRUNE, (oldest(MINUTE, now),))
     connection.execute(_PRUNE_HOURS, (oldest(HOUR, now),))
+    error_counts.forget(connection, now)
 
 
 def minutes(connection: Connection, since: int, *, prefix: str = "", hidden: Collection[str] = ()) -> list[Minute]:
