@@ -102,7 +102,7 @@ def _as_json(record: AuditRecord) -> dict[str, Any]:
 
 
 def _as_row(record: AuditRecord, *, has_namespace: bool) -> dict[str, Any]:
-    from dibs.text.actions import describe_action, describe_source, describe_user  # noqa: PLC0415
+    from dibs.ledger.audit import describe_action, describe_source, describe_user  # noqa: PLC0415
 
     return {
         "time": clock(record.at).partition(".")[0],

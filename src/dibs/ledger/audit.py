@@ -1,4 +1,4 @@
-"""The record of one action of an operator, and how long such records are kept."""
+"""The record of one action of an operator, how long it is kept, and its words. The caller escapes them."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import msgspec
 
 #: Ms for which a record is kept, and the most records of a namespace.
 KEEP, MOST_RECORDS = 30 * 86_400_000, 50_000
+#: The targets that a description names.
+_NAMED = 3
 
 
 class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,3 +34,23 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
     #: Set only for a command without an app, which shows the records of every namespace in a database.
     namespace: str = ""
     id: str = ""
+
+
+def describe_action(record: AuditRecord) -> str:
+    """Return what an action was applied to: "emails (task shop.send)"."""
+    targets = ", ".join(record.targets[:_NAMED]) + " and more" * (len(record.targets) > _NAMED)
+    return f"{targets} ({record.details})" if targets and record.details else targets or record.details
+
+
+def describe_user(record: AuditRecord) -> str:
+    """Return the user's name, with a mark if no login proved it."""
+    if record.user is None:
+        return "unknown"
+    return record.user if record.is_verified else f"{record.user} (unverified)"
+
+
+def describe_source(record: AuditRecord) -> str:
+    """Return the tool and its place: "cli on web-1", or "dashboard from 10.0.0.7"."""
+    if record.origin is None:
+        return record.source
+    return f"{record.source} {'from' if record.source == 'dashboard' else 'on'} {record.origin}"
