@@ -21,12 +21,12 @@ from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.gate_table import PostgresGateTable
 from dibs.brokers.sql import pauses, rows
-from dibs.brokers.sql.job_table import MOVING, WAITING, JobTable, Place, QueueHead, Removed
+from dibs.brokers.sql.job_table import MOVING, RESCHEDULABLE, WAITING, JobTable, Place, QueueHead, Removed
 from dibs.brokers.sql.settlement import Receipt, Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.history import Begun
-from dibs.brokers.tables.queries import PENDING, STALLED
+from dibs.brokers.tables.queries import PARKED, PENDING, STALLED
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Message
@@ -129,6 +129,16 @@ _PURGE = {
     for state, parts in WAITING.items()
 }
 
+# A parked call without `keys` was stored in a caller's transaction. It stays as it is until a worker has merged it.
+_RESCHEDULE = f"""
+UPDATE dibs_states AS job SET state = :state, due = :due, receipt = :receipt, xid = pg_current_xact_id()
+WHERE seq = ANY(ARRAY(
+    SELECT (SELECT seq FROM dibs_calls WHERE id = wanted)
+    FROM json_array_elements_text(CAST(:ids AS json)) AS wanted))
+    AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL) AND {{}}
+RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue
+"""  # noqa: S608
+
 # Served by the primary keys. A seq is never used again, so it identifies its job.
 _REPLAY = """
 WITH call AS (
@@ -187,6 +197,7 @@ class PostgresJobTable(JobTable):
 
     faults = (Refused,)
     gate: PostgresGateTable
+    rescheduling = {change: _RESCHEDULE.format(condition) for change, condition in RESCHEDULABLE.items()}  # noqa: RUF012
 
     def __init__(self, clock: ServerClock) -> None:
         self._clock = clock

@@ -12,7 +12,7 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby, starmap
 from operator import attrgetter, itemgetter
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import astuple
@@ -39,6 +39,16 @@ WAITING: dict[PurgeState, tuple[str, ...]] = {
         f"state = 1 AND due < {PARKED}",
         f"state = 1 AND due > {PARKED} + :now AND due <> {STALLED}",
     ),
+}
+
+#: Why waiting jobs get another due time. `delays.py` explains "set aside"; "spread" is for a replay with a rate.
+Rescheduling = Literal["set aside", "resume", "retry", "spread"]
+#: The jobs to which each change applies. A job may have moved on since it was found.
+RESCHEDULABLE: dict[Rescheduling, str] = {
+    "set aside": f"+state < 2 AND (+state = 0 OR +receipt = 0 OR coalesce({DUE}, 0) <= :now)",
+    "resume": "+state = 1 AND +receipt = 0",
+    "retry": f"+state = 1 AND +due < {STALLED} AND receipt IS NULL",
+    "spread": "+state = 0",
 }
 
 #: A row's `seq` and its job's id. Both are needed, because a free `seq` is used again.
@@ -174,6 +184,14 @@ _PURGE = {
     for state, parts in WAITING.items()
 }
 
+# Served by the index of the ids.
+_RESCHEDULE = {
+    change: f"""
+        UPDATE dibs_jobs SET state = :state, due = :due, receipt = :receipt
+        WHERE id IN (SELECT value FROM json_each(:ids)) AND {condition} RETURNING id, queue"""  # noqa: S608
+    for change, condition in RESCHEDULABLE.items()
+}
+
 # Served by the primary key. The job goes to the end of its queue, and its waiting time starts again.
 _REPLAY = """
 UPDATE dibs_jobs SET seq = (SELECT max(seq) + 1 FROM dibs_jobs), state = 0, expires = NULL, returns = 0, due = ?,
@@ -201,6 +219,8 @@ class JobTable:
     faults: tuple[type[Exception], ...] = ()
     #: The statements for unique and limited jobs.
     gate = GateTable()
+    #: The statements of `reschedule`.
+    rescheduling = _RESCHEDULE
 
     @property
     def skew(self) -> int:
@@ -349,6 +369,19 @@ class JobTable:
         """Delete at most `most` waiting jobs."""
         values = {"queue": queue, "now": now_ms(), "most": most}
         return list(starmap(Removed, connection.execute(_PURGE[state], values).fetchall()))
+
+    def reschedule(
+        self, connection: Connection, change: Rescheduling, dues: Iterable[tuple[int, Sequence[str]]]
+    ) -> dict[str, str]:
+        """Give waiting jobs other due times. `dues` has each time with its ids. Return each changed job's queue."""
+        statement, now = self.rescheduling[change], self.now()
+        values = {"now": now, "receipt": 0 if change == "set aside" else None}
+        # All are started before the first is read, so they take one round trip.
+        cursors = [
+            connection.execute(statement, {**values, "state": int(due > now), "due": due, "ids": json.dumps(ids)})
+            for due, ids in dues
+        ]
+        return {job_id: queue for cursor in cursors for job_id, queue in cursor.fetchall()}
 
     def replay(self, connection: Connection, places: Iterable[Place]) -> list[str]:
         """Make the dead letters among these ready, and return their ids."""

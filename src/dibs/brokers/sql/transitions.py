@@ -23,7 +23,7 @@ from dibs.brokers.sql.changes import ALL, Changes, EndStatus, JobEnded
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges, ordering, parking
 from dibs.brokers.sql.gate.table import unindex
-from dibs.brokers.sql.job_table import JobTable, Place, Removed
+from dibs.brokers.sql.job_table import JobTable, Place, Removed, Rescheduling
 from dibs.brokers.sql.settlement import Receipt, Settled, Settlement
 from dibs.brokers.tables import history, pruning, tags
 from dibs.brokers.tables.connection import Connection
@@ -315,7 +315,7 @@ class Transaction:
         ids = self._jobs.replay(self._connection, places)
         if starts is not None:
             dues = [(next(starts) + self._jobs.skew, [job_id]) for job_id in ids]
-            delays.move(self._connection, "spread", dues, self._jobs.now())
+            self._jobs.reschedule(self._connection, "spread", dues)
         pruning.forget_notes(self._connection, ids)
         pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._line_up([queue] * len(ids), ids, origin="death")
@@ -485,10 +485,10 @@ class Transaction:
         parking.park(self._connection, self._jobs, ids, returning, origin)
         self.wake(set(queues), len(queues))
 
-    def _reschedule(self, change: delays.Change, ids: Sequence[str], due: int) -> int:
+    def _reschedule(self, change: Rescheduling, ids: Sequence[str], due: int) -> int:
         """Give waiting jobs another due time, by this machine's clock. Return how many were changed."""
         self._jobs.lock_jobs(self._connection, ids)
-        queues = delays.move(self._connection, change, [(due + self._jobs.skew, ids)], self._jobs.now())
+        queues = self._jobs.reschedule(self._connection, change, [(due + self._jobs.skew, ids)])
         self._line_up(list(queues.values()), list(queues))
         return len(queues)
 
