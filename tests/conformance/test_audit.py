@@ -140,6 +140,19 @@ def test_a_failed_record_warns_and_the_action_stands(local, monkeypatch, caplog)
     assert "(pause) was carried out, but may be missing from the audit. The disk is full." in caplog.text
 
 
+@pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
+def test_a_purge_works_during_an_alarm_and_warns_about_its_record(app, rabbit_node, caplog):
+    app.queue("emails")
+    app.send("emails", "text")
+    app.broker.close()
+
+    with rabbit_node.alarm():
+        count = app.control.purge("emails")
+
+    assert count == 1
+    assert "(purge) was carried out, but may be missing from the audit" in caplog.text
+
+
 def test_a_record_waits_for_the_commit_of_a_frameworks_transaction(local):
     writes = []
     transaction = SimpleNamespace(defer=lambda write, _: writes.append(write))
