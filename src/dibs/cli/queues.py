@@ -19,12 +19,12 @@ from dibs.cli.arguments import (
     read_queue,
     table,
 )
+from dibs.cli.pause import describe
 from dibs.text.commands import command
 from dibs.text.spelling import did_you_mean
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
-    from dibs.brokers.contract import QueueInfo
 
 #: Seconds between two looks, where nothing else is said.
 _INTERVAL = 2.0
@@ -32,6 +32,9 @@ _INTERVAL = 2.0
 _DESCRIPTION = """\
 List the queues with their numbers of ready, running, delayed and dead jobs,
 and of consumers. "-" means that the broker cannot count it.
+
+While jobs are ready, a forecast says when the queue will be empty, or how fast
+it grows, if its current rates continue. It needs about a minute of data.
 
 SQLite and PostgreSQL list all queues. RabbitMQ cannot list them, so the names
 come from the command line and the app, or else from the ledger.
@@ -41,6 +44,10 @@ JSON output (an array; with --watch, one array per line):
   name, is_paused                the queue
   ready, running, delayed, dead  numbers of jobs, or null
   consumers                      the number of consumers
+  forecast                       trend (shrinks, grows, steady, empty, paused,
+                                 no-worker or unknown), text, empty_in
+                                 (seconds), arriving and ending (jobs per
+                                 second), and more_slots; null if unknown
 """
 
 
@@ -65,15 +72,15 @@ def run(options: argparse.Namespace) -> int:
     """Print the table, once or again and again."""
     with open_app(options) as app:
         names = find_queues(app, options.names)
-        found = app.control.queues(*names)
-        _report_missing(app, {info.name for info in found}, options)
+        found = _read(app, names)
+        _report_missing(app, {row["name"] for row in found}, options)
         if options.watch is not None:
             _watch(app, names, options)
-        location = app.broker.location
+        lines = [] if options.json else _lines(app, app.broker.location, found)
     if options.json:
-        print_json(_builtins(found))
+        print_json(found)
     else:
-        print(*_lines(location, found), sep="\n")
+        print(*lines, sep="\n")
     return 0
 
 
@@ -91,30 +98,41 @@ def _watch(app: Dibs, names: Collection[str], options: argparse.Namespace) -> No
     is_terminal = accepts_escapes(sys.stdout)
     is_first = True
     while True:
-        found = app.control.queues(*names)
+        found = _read(app, names)
         if options.json:
-            print(json.dumps(_builtins(found), ensure_ascii=False), flush=True)
+            print(json.dumps(found, ensure_ascii=False), flush=True)
         elif is_terminal:
-            lines = [f"{line}\x1b[K" for line in _lines(f"{app.broker.location}  {time.strftime('%H:%M:%S')}", found)]
+            lines = [
+                f"{line}\x1b[K" for line in _lines(app, f"{app.broker.location}  {time.strftime('%H:%M:%S')}", found)
+            ]
             print("\x1b[2J" * is_first + "\x1b[H" + "\n".join(lines) + "\n\x1b[J", end="", flush=True)
         else:
-            print(*[""] * (not is_first), *_lines(app.broker.location, found), sep="\n", flush=True)
+            print(*[""] * (not is_first), *_lines(app, app.broker.location, found), sep="\n", flush=True)
         is_first = False
         time.sleep(options.watch)
 
 
-def _lines(location: str, found: Sequence[QueueInfo]) -> list[str]:
-    rows = _builtins(found)
-    is_any_paused = any(info.is_paused for info in found)
+def _lines(app: Dibs, location: str, found: Sequence[dict[str, Any]]) -> list[str]:
+    rows = [dict(row) for row in found]
+    is_any_paused = any(row["is_paused"] for row in found)
+    # The other columns already show these.
+    has_forecast = any(row["forecast"]["trend"] not in {"empty", "paused", "no-worker"} for row in found)
     for row in rows:
-        is_paused = row.pop("is_paused")
+        is_paused, forecast = row.pop("is_paused"), row.pop("forecast")
         if is_any_paused:
             row["state"] = "paused" if is_paused else ""
-    return [location, *table(rows, "no queues")]
+        if has_forecast:
+            row["forecast"] = forecast["text"]
+    return [location, *table(rows, "no queues"), *map(describe, app.control.paused_tasks())]
 
 
-def _builtins(found: Sequence[QueueInfo]) -> list[dict[str, Any]]:
-    import msgspec  # noqa: PLC0415
+def _read(app: Dibs, names: Collection[str]) -> list[dict[str, Any]]:
+    """Return each queue's counts and forecast, as JSON values."""
+    from msgspec import to_builtins  # noqa: PLC0415
 
-    rows: list[dict[str, Any]] = msgspec.to_builtins(found)
-    return rows
+    from dibs.client.forecast import forecast_queues  # noqa: PLC0415
+    from dibs.client.status import gather_app_status  # noqa: PLC0415
+
+    status = gather_app_status(app, names)
+    forecasts = forecast_queues(app.broker, status)
+    return [to_builtins(queue) | {"forecast": to_builtins(forecasts[queue.name])} for queue in status.queues]

@@ -21,6 +21,8 @@ _BAR = 10
 _WIDE = 100
 #: The width of the numbers after a queue's name, and after a worker's name.
 _QUEUE_NUMBERS, _WORKER_NUMBERS = 57, 39
+#: The column "forecast" is shown if it can have this width.
+_FORECAST = 16
 #: The minimum width of the column "slots".
 _SLOTS = 7
 #: The minimum width of a table. It grows only as far as its names need, so that numbers stay near their name.
@@ -94,11 +96,16 @@ def _queues(view: View, width: int) -> PaneContent:
     room = max(_breadth(view, width) - _QUEUE_NUMBERS, 8)
     heads = "".join(right(name, 8) for name in ("ready", "running", "delayed")) + right("dead", 6)
     heads += right("done", 8) + right("change", 9) + right("consumers", 10)
-    made = [_queue(info, workers, view.rates, room) for info in found]
+    forecasts = {name: each.text for name, each in view.look.forecasts.items()} if view.look else {}
+    spare = width - room - _QUEUE_NUMBERS - 2
+    spare = spare if spare >= _FORECAST and any(forecasts.values()) else 0
+    heads += "  forecast" * bool(spare)
+    made = [_queue(info, workers, view.rates, room, forecasts.get(info.name, ""), spare) for info in found]
     return PaneContent("QUEUES", room, heads, made, len(found), "no queues")
 
 
-def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: int) -> Row:
+def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: int, forecast: str, spare: int) -> Row:
+    """Return a queue's row. `spare` is the width for its forecast, which the line of details also has."""
     name = one_line(info.name)
     done = rates.queues.get(info.name)
     shown = left(name, room - 7) + " paused" if info.is_paused else left(name, room)
@@ -111,9 +118,11 @@ def _queue(info: QueueInfo, workers: Sequence[WorkerInfo], rates: Rates, room: i
         (right(wording.per_second(done), 8), "" if done else "dim"),
         (right(wording.change(rates.changes.get(info.name)), 9), "dim"),
         (right(wording.number(info.consumers), 10), "bad" if info.ready and not info.consumers else ""),
+        *[(f"  {left(forecast, spare).rstrip()}", "")] * bool(spare and forecast),
     )
     operation = Operation("resume" if info.is_paused else "pause", info.name, name=name)
-    return Row(info.name, line, f"queue {name}{_why(info, workers)}", operation)
+    outlook = f" · {forecast}" if forecast and info.consumers and not info.is_paused else ""
+    return Row(info.name, line, f"queue {name}{outlook}{_why(info, workers)}", operation)
 
 
 def _why(info: QueueInfo, workers: Sequence[WorkerInfo]) -> str:

@@ -8,8 +8,10 @@ import msgspec
 
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
+from dibs.client.forecast import forecast_queues
 from dibs.client.status import gather_app_status
 from dibs.client.tag_hints import explain_no_match
+from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
@@ -54,6 +56,8 @@ class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     queues: Sequence[QueueInfo] = ()
     workers: Sequence[WorkerInfo] = ()
+    #: By queue.
+    forecasts: Mapping[str, Forecast] = {}
     #: Newest first.
     failures: Sequence[Failed] = ()
     #: The search, its results, and whether more jobs may match.
@@ -120,6 +124,7 @@ def look(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnaps
         at=now(),
         queues=[msgspec.structs.replace(queue, running=status.running(queue)) for queue in status.queues],
         workers=status.workers,
+        forecasts=forecast_queues(broker, status),
         failures=failures,
         tags=tags,
         found=[_found(job) for job in page.jobs],
