@@ -60,10 +60,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _page(stack: JobStack) -> str:
-    from dibs.ledger.stack import format_frames  # noqa: PLC0415
+    from dibs.ledger.stack import format_stack  # noqa: PLC0415
 
     running = span((stack.at or 0) - (stack.started or 0))
     head = f"Job {stack.id} ({stack.task or 'no task'}) has been running for {running} on {stack.worker}."
-    return "\n".join(
-        [head, *filter(None, [stack.note]), "", "Stack (most recent call last):", format_frames(stack.frames)]
-    )
+    return "\n".join([head, *filter(None, [stack.note]), "", format_stack(stack.frames)])

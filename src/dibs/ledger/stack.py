@@ -32,9 +32,9 @@ class JobStack(msgspec.Struct, frozen=True, kw_only=True):
     note: str = ""
 
 
-def format_frames(frames: list[StackFrame]) -> str:
-    """Return frames as the lines of a traceback."""
-    return "\n".join(
+def format_stack(frames: list[StackFrame]) -> str:
+    """Return frames in the format of a traceback."""
+    return "Stack (most recent call last):\n" + "\n".join(
         f'  File "{frame.file}", line {frame.line}, in {frame.function}' + f"\n    {frame.code}" * bool(frame.code)
         for frame in frames
     )

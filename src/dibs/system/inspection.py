@@ -76,9 +76,12 @@ else:
         """Write the stacks of all threads to this pipe after each `ask_for_dump`, in the format of `faulthandler`."""
         faulthandler.register(_DUMPING, descriptor)
 
+        unclosed = [descriptor]  # empty in a grandchild, which may have reused the number
+
         def stop() -> None:
-            if faulthandler.unregister(_DUMPING):  # False in a grandchild, which may have reused the number
-                os.close(descriptor)
+            if unclosed:
+                faulthandler.unregister(_DUMPING)
+                os.close(unclosed.pop())
 
         at_fork(after_in_child=stop)
 

@@ -46,6 +46,7 @@ class FakeChild:
         self.cancelled: dict[int, float] = {}
         self.limited: dict[int, tuple[float, TimerStarted]] = {}
         self.overdue: set[int] = set()
+        self.stacks = {}
         self.verdicts: dict[int, Outcome] | None = None
         self.wake_at = math.inf
         self.posted: list[list[int]] = []

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
 from contextvars import copy_context
+from types import FrameType
 from typing import Any, TypeVar
 
 from dibs.execution.exits import FORKS, exit_child, is_from_signal
@@ -17,6 +18,7 @@ from dibs.system.loops import watching
 from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.stacks import awaits, calls
 from dibs.worker.executor.watch import ExecutorWatch, Interrupter
 from dibs.worker.frames import Overdue, Start
 from dibs.worker.options import INTERRUPT_TIMEOUT
@@ -219,6 +221,12 @@ class _CoroutineWatch(ExecutorWatch):
         overtime = JobTimeout(overtime_text(self._timeout or 0.0))
         overtime.__cause__ = error  # shows where the run was interrupted
         return overtime
+
+    def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
+        """Return the run's stack: that of the loop's thread while it blocks the loop, else what it awaits."""
+        suspended = list(awaits(self._task and self._task.get_coro()))
+        running = (frames for frames in map(calls, tops.values()) if suspended and suspended[0] in frames)
+        return next(running, suspended)
 
     def cancel(self) -> None:
         """Cancel the run because its job is cancelled. Later calls do nothing."""

@@ -15,6 +15,8 @@ from dibs.execution.outcome_log import has_handlers
 from dibs.execution.run import Call
 from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn, clip_error
+from dibs.system import inspection
+from dibs.worker.executor import stacks
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.greenlets import find_gevent, has_green_threads
 from dibs.worker.executor.importing import absolute_url
@@ -77,6 +79,9 @@ class Executor:
                 self.line.send(StartFailed(_GREEN_THREADS))
                 sys.exit(1)
         self.leftovers.trace_imported()
+        inspection.listen(lambda: stacks.report(self.line, self.isolation.running))
+        if (dumps := self.line.take_dump_pipe()) is not None:
+            inspection.dump_to(dumps)
         logs_outcomes = has_handlers()  # before `listen` adds those of dibs
         listen(as_json=self._logs_json)  # after the hooks, which may configure logging
         name_isolated_loggers()

@@ -100,13 +100,20 @@ class SupervisorLine:
         return self._socket.fileno()
 
     def set_up(self) -> Setup:
-        """Wait for the supervisor's first frame."""
-        setup = self._receive()[0]
+        """Wait for the supervisor's first frame. The pipe for dumps may precede it."""
+        frames: list[Frame] = []
+        while not frames:
+            frames = [frame for frame in self._receive() if not isinstance(frame, Keep)]
+        setup = frames[0]
         if not isinstance(setup, Setup):
             raise TypeError(f"The supervisor's first frame is a {type(setup).__name__}, not Setup.")
         if setup.max_memory is not None:
             self._memory_limit = MemoryLimit(setup.max_memory)
         return setup
+
+    def take_dump_pipe(self) -> int | None:
+        """Hand the pipe for dumps to the caller, if there is one. Call this before sending `Ready`."""
+        return self._kept.pop() if self._kept else None
 
     def wait_for_descriptors(self, count: int) -> list[int]:
         """Wait until the supervisor has sent this many descriptors, and hand them to the caller."""

@@ -14,6 +14,7 @@ import logging
 from _thread import get_ident  # bound before gevent can patch it
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dibs.current import current_job
@@ -24,6 +25,7 @@ from dibs.outcome import JobCancelled, JobTimeout
 from dibs.worker.executor.alarms import Alarms
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.notes import Notes, ProgressSender
+from dibs.worker.executor.stacks import calls
 from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
@@ -51,6 +53,11 @@ class ExecutorWatch:
     def worker(self) -> str:
         """The worker's name, `host:pid`."""
         return self._line.worker
+
+    @property
+    def number(self) -> int:
+        """The supervisor's number for this run."""
+        return self._number
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call a function."""
@@ -177,6 +184,10 @@ class FunctionWatch(ExecutorWatch):
                 self.is_cancelled = self.sent is JobCancelled
                 if interrupter.wears_out:
                     self._line.send(RecycleRequest())
+
+    def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
+        """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
+        return calls(getattr(self.greenlet, "gr_frame", None) or tops.get(self.thread))
 
     def interrupt(self, kind: type[BaseException]) -> None:
         """Raise `kind` in the function, unless another interrupt was already requested. Thread-safe."""

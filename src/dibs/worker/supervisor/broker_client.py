@@ -203,6 +203,10 @@ class BrokerClient:
             return frozenset()
         return frozenset(delivery.receipt for delivery in asked)
 
+    def take_stack_requests(self) -> Sequence[str]:
+        """Return the ids of the jobs whose stacks were requested since the last call."""
+        return () if self._consumer is None else self._consumer.take_stack_requests()
+
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Store the progress and logs of running jobs. If the broker fails, they are dropped."""
         if self._consumer is None or self.pause.is_on:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import signal
 import sys
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
+from dibs.ledger.stack import StackFrame
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Outcome, Run
-from dibs.system import permits
+from dibs.system import inspection, permits
 from dibs.system.children import OUTLIVING_OPTION, ProcessGroup, allow_descriptors
 from dibs.system.forking import adopt
 from dibs.system.processes import find_group, resident_bytes
@@ -41,8 +43,8 @@ _AHEAD_BYTES = 8 * 1024 * 1024
 _READ_BYTES = 64 * 1024
 #: Seconds between two signals to an executor that must read its cancel requests.
 _WAKE_INTERVAL = 1.0
-#: The supervisor's descriptors for one executor: a socket, the pipe of permits and the pipe of its `ProcessGroup`.
-_DESCRIPTORS_PER_EXECUTOR = 5
+#: The supervisor's descriptors for one executor: a socket, and the pipes of permits, dumps and its `ProcessGroup`.
+_DESCRIPTORS_PER_EXECUTOR = 6
 #: Descriptors for the broker, probes and executors that are being replaced.
 _SPARE_DESCRIPTORS = 256
 #: Exit statuses from here on are the codes of crashes on Windows, which are known in hexadecimal.
@@ -147,8 +149,21 @@ class Child:
         self.lingering: dict[int, Outcome] = {}
         #: The outcomes of its runs, if the supervisor itself killed it.
         self.verdicts: dict[int, Outcome] | None = None
+        #: The stacks of the runs that ignore their time limit. Empty while a stack is unknown.
+        self.stacks: dict[int, list[StackFrame]] = {}
+        self._dumps: int | None = None
+        if inspection.CAN_DUMP and not is_template:
+            self._send_dump_pipe()
         self.post(setup)
         self.flush()
+
+    def _send_dump_pipe(self) -> None:
+        with suppress(OSError):  # it has died, or descriptors are short; it works without dumps
+            self._dumps, theirs = inspection.open_dump_pipe()
+            try:
+                self._group.send_descriptors(self._socket, pack((Keep(),)), [theirs])
+            finally:
+                os.close(theirs)
 
     @property
     def pid(self) -> int:
@@ -258,6 +273,7 @@ class Child:
         if self.limited:
             self.limited.pop(number, None)
             self.overdue.discard(number)
+            self.stacks.pop(number, None)
         if self.cancelled:
             self.cancelled.pop(number, None)
         if self.lingering:
@@ -302,6 +318,27 @@ class Child:
         if now >= self.wake_at:
             self._wake_at = now + _WAKE_INTERVAL
             self._group.wake()
+
+    def ask_for_stacks(self) -> None:
+        """Make it send `Stacks`, which it can do only while it runs Python code."""
+        inspection.ask(self.pid)
+
+    def ask_for_dump(self) -> None:
+        """Make it write the stacks of its threads for `read_dump`, if the system can. Older dumps are discarded."""
+        if self._dumps is not None:
+            self.read_dump()
+            inspection.ask_for_dump(self.pid)
+
+    def read_dump(self) -> bytes:
+        """Return the part of a dump that has arrived since the last call."""
+        with suppress(BlockingIOError):
+            if self._dumps is not None:
+                return os.read(self._dumps, _READ_BYTES)
+        return b""
+
+    def keep_stack(self, number: int, frames: list[StackFrame]) -> None:
+        """Record where a run stands that ignores its time limit."""
+        self.stacks[number] = frames
 
     def tell_lost(self, receipts: Collection[object]) -> None:
         """Notify it of the jobs that the broker has taken back, given their receipts."""
@@ -403,6 +440,8 @@ class Child:
         """Close the socket and the pipes, which kills any process that is left in the group."""
         self._channels.close()
         self._group.close()
+        if self._dumps is not None:
+            os.close(self._dumps)
 
 
 def _start(channels: Channels, *, is_template: bool) -> ProcessGroup:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from dibs.brokers.pacing import interval_us
+from dibs.ledger.stack import StackFrame, format_stack
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery
 from dibs.outcome import Dead, Outcome, RetryIn, Run
@@ -91,12 +92,14 @@ def put_off(delivery: Delivery) -> Outcome:
     return RetryIn(_apart(), msgspec.structs.replace(delivery.message, due=None))
 
 
-def judge_overtime(delivery: Delivery, began: TimerStarted, run: Run) -> Outcome:
+def judge_overtime(delivery: Delivery, began: TimerStarted, run: Run, stack: list[StackFrame]) -> Outcome:
     """Return the outcome of a job whose executor was killed because the job ignored its time limit."""
     error = (
         f"The job ran longer than its time limit of {began.timeout:g} s and did not end when it was asked to, so its "
         "executor was killed."
     )
+    if stack:
+        error = f"{format_stack(stack)}\n{error}"
     if began.delay is None:
         return Dead(began.reason, error, run=run)
     return RetryIn(began.delay, delivery.message.after_failure(error), run)

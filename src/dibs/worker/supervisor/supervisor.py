@@ -33,6 +33,7 @@ from dibs.worker.frames import (
     Ready,
     RecycleRequest,
     Setup,
+    Stacks,
     StartFailed,
     TimerStarted,
     Warned,
@@ -49,6 +50,7 @@ from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executor
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
+from dibs.worker.supervisor.stacks import StackTaker
 from dibs.worker.supervisor.template import Template
 from dibs.worker.supervisor.watchdog import Watchdog
 
@@ -92,6 +94,7 @@ class Supervisor:
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
+        self._stacks = StackTaker(self._slots, self._client, self._snapshots)
         #: Executors that are expected to exit, each with the deadline at which it is killed.
         self._leaving: dict[Child, float] = {}
         #: The lost receipts that the executors have been notified of.
@@ -190,7 +193,7 @@ class Supervisor:
         now = time.monotonic()
         children = self._slots.children
         waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
-        waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now)]
+        waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now), self._stacks.timeout(now)]
         waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
         if self._health is not None:
             self._health.turn()
@@ -236,6 +239,7 @@ class Supervisor:
         match frame:
             case TimerStarted():
                 self._watchdog.begin(child, frame)
+                self._stacks.expect(child, frame)
             case ProgressFrame(number=number, note=note):
                 self._collector.hear(child, number, note)
             case Overdue(number=number):
@@ -249,6 +253,8 @@ class Supervisor:
             case OverMemory(used_bytes=used):
                 child.retire_at_limit(f"{used / 1e6:.0f} MB in use")
                 self._recall(child)
+            case Stacks(stacks=stacks):
+                self._stacks.hear(child, stacks, time.monotonic())
             case Warned():
                 self._on_warned(frame)
             case Ready():
@@ -507,6 +513,7 @@ class Supervisor:
                 self._recall(child)
             self._watchdog.condemn(child, now)
         self._canceller.wake(now)
+        self._stacks.look(now)
         if self._activity is not None:
             self._activity.tick(now)
         for child, deadline in self._leaving.items():

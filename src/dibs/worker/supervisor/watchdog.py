@@ -51,7 +51,9 @@ class Watchdog:
         if not guilty and not is_ignored and not (child.overdue and child.overdue == set(child.running)):
             return False
         verdicts = {
-            number: judge_overtime(child.running[number], child.limited[number][1], child.run_of(number))
+            number: judge_overtime(
+                child.running[number], child.limited[number][1], child.run_of(number), child.stacks.get(number, [])
+            )
             for number in guilty | child.overdue
         }
         verdicts |= {number: Cancelled(child.run_of(number)) for number in child.cancelled}

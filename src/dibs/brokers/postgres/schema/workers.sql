@@ -77,7 +77,8 @@ BEGIN
         steady = CASE WHEN clock_timestamp() > beat + lease / 3 THEN clock_timestamp() ELSE steady END
     WHERE worker = me AND beat = previous AND boot = pg_postmaster_start_time();
     IF FOUND THEN
-        RETURN QUERY SELECT EXISTS (SELECT FROM dibs_workers WHERE id <> me), EXISTS (SELECT FROM dibs_cancels);
+        RETURN QUERY SELECT EXISTS (SELECT FROM dibs_workers WHERE id <> me), EXISTS (SELECT FROM dibs_cancels) OR EXISTS (
+            SELECT FROM dibs_stack_requests WHERE worker = me AND asked > extract(epoch FROM now()) * 1000 - 10000);
     END IF;
 END $$;
 
