@@ -91,6 +91,8 @@ def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_ar
     assert len([event for event in stage.events("start") if event.key == "beside it"]) == 1
     (letter,) = stage.app.broker.dead("default", limit=5)
     assert letter.message.crashes == 0
+    assert letter.error.startswith("Stack (most recent call last):\n")
+    assert ", in resist\n" in letter.error
 
 
 def test_an_executor_that_is_silent_beyond_a_time_limit_is_killed_at_once(stage: Stage) -> None:
