@@ -9,7 +9,7 @@ from markupsafe import Markup
 
 from dibs.dashboard import job_timeline, wording
 from dibs.dashboard.charts import Series, bars, lines, nice, spark
-from dibs.dashboard.hour import Hour
+from dibs.dashboard.columns import Axis, Columns
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.ledger.job_info import JobInfo, RunInfo
 from dibs.ledger.snapshot import Running
@@ -94,7 +94,10 @@ def test_a_scale_ends_at_a_round_number(value: float, top: float) -> None:
 
 def test_bars_stand_on_each_other_and_the_smallest_is_seen() -> None:
     drawn = bars(
-        [NOW], [Series("done", "done", [1_000_000]), Series("dead", "dead", [1])], summary="<all>", say=["<a> & b"]
+        Axis(range(NOW, NOW + 1)),
+        [Series("done", "done", [1_000_000]), Series("dead", "dead", [1])],
+        summary="<all>",
+        say=["<a> & b"],
     )
 
     assert drawn.top == 2_000_000
@@ -105,7 +108,9 @@ def test_bars_stand_on_each_other_and_the_smallest_is_seen() -> None:
 
 
 def test_what_nobody_counted_is_a_gap_in_the_line() -> None:
-    drawn = lines([NOW] * 5, [Series("depth", "depth", [1, 2, None, 4, None])], summary="", say=[""] * 5)
+    drawn = lines(
+        Axis(range(NOW, NOW + 5)), [Series("depth", "depth", [1, 2, None, 4, None])], summary="", say=[""] * 5
+    )
 
     assert drawn.svg.count("<polyline") == 2
     assert spark([None, None], "depth", summary="").count("<polyline") == 0
@@ -113,19 +118,19 @@ def test_what_nobody_counted_is_a_gap_in_the_line() -> None:
 
 def test_an_hour_sums_up_queues_and_leaves_out_what_is_older() -> None:
     start = NOW - NOW % MINUTE
-    hour = Hour(
+    hour = Columns(
         [
             Minute(start=start, queue="a", done=3, dead=1, runs=4, ran=400, waits=2, waited=100, longest=80, depth=5),
             Minute(start=start, queue="b", retried=1, runs=1, ran=100),
             Minute(start=start - 60 * MINUTE, queue="a", done=99),
         ],
-        NOW,
+        Axis.last_hour(NOW),
     )
 
     totals = hour.totals()
     assert (totals.done, totals.outcomes, totals.failures) == (3, 5, 2)
     assert (totals.wait, totals.longest, totals.run) == (50, 80, 100)
-    assert (hour.ended()[-1], hour.ended()[0], len(hour.starts)) == (5, 0, 60)
+    assert (hour.ended()[-1], hour.ended()[0], len(hour.axis.starts)) == (5, 0, 60)
     assert (hour.depths()[-1], hour.depths()[-2], hour.waits()[-2]) == (5, None, None)
     assert hour.by_queue()["b"].totals().wait is None
 

@@ -16,7 +16,7 @@ from tests.dashboard.looking import MODES, eye
 from tests.dashboard.scenes import ARABIC, IMAGE, SCRIPT, Scene, a_run, busy, hostile, snapshot
 from tests.dashboard.serving import served
 
-PAGES = ("/", "/queues", "/jobs", "/dead", "/workers")
+PAGES = ("/", "/queues", "/tasks", "/errors", "/jobs", "/dead", "/workers")
 
 
 def test_every_page_says_what_is_to_be_done_where_there_is_nothing(browser: Browser, scene: Scene) -> None:

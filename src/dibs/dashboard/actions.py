@@ -5,10 +5,11 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from dibs.client.limits import reset_limit, set_limit
 from dibs.client.search import DeadFilters
+from dibs.control import RetryFilters
 from dibs.dashboard.page import BadQuery
 from dibs.dashboard.pages.jobs import AGES
 from dibs.dashboard.source import DataSource
@@ -17,7 +18,13 @@ from dibs.text.rates import format_period
 
 #: Of a number in a form, at the most: times in ms have 13.
 _DIGITS = 15
-_FILTER_WORDS = {"task": "of task", "tags": "with tags", "reason": "with reason", "since": "that died in the last"}
+_FILTER_WORDS = {
+    "task": "of task",
+    "tags": "with tags",
+    "reason": "with reason",
+    "error": "in error group",
+    "since": "that died in the last",
+}
 
 
 class Form(NamedTuple):
@@ -60,6 +67,14 @@ class Form(NamedTuple):
             raise BadQuery(f"The form field {name!r} is not a number: {value!r:.40}.")
         return int(value)
 
+    def amount(self, name: str) -> float:
+        """Return a field that must be a number, which may have a fraction. Raises `BadQuery` otherwise."""
+        typed = self.one(name)
+        try:
+            return float(typed)
+        except ValueError as error:
+            raise BadQuery(f"The form field {name!r} is not a number: {typed!r:.40}.") from error
+
 
 class Confirmation(NamedTuple):
     """What is asked before something is done."""
@@ -69,9 +84,11 @@ class Confirmation(NamedTuple):
     about: Mapping[str, int] = MappingProxyType({})
     #: A side effect to know about before answering.
     warning: str = ""
-    #: The label and the initial value of a number to enter.
-    number: tuple[str, float] | None = None
+    #: The label and the initial value of a number to enter. Without an initial value, the field may stay empty.
+    number: tuple[str, float | None] | None = None
     allows_fractions: bool = False
+    #: Explains the number.
+    hint: str = ""
 
 
 class Action(NamedTuple):
@@ -97,6 +114,32 @@ def _pause(source: DataSource, form: Form) -> int:
 def _resume(source: DataSource, form: Form) -> int:
     source.control.resume(form.one("queue"))
     return 1
+
+
+def _ask_pause_task(_: DataSource, form: Form) -> Confirmation:
+    return Confirmation(
+        f"Pause task {form.one('name')}?",
+        warning="Its jobs wait and lose no attempt. Running jobs finish, and the other tasks of its queue go on.",
+        number=("Minutes", None),
+        hint="Leave it empty to pause the task until you resume it.",
+    )
+
+
+def _pause_task(source: DataSource, form: Form) -> int:
+    seconds = form.number("number") * 60 if form.optional("number") else None
+    source.control.pause_task(form.one("name"), duration=seconds)
+    return 1
+
+
+def _ask_retry(source: DataSource, form: Form) -> Confirmation:
+    return Confirmation(f"Start the waiting retries {_describe_filters(source, form)} now?")
+
+
+def _retry(source: DataSource, form: Form) -> int:
+    filters = _filters(source, form, now_ms())
+    if queue := form.optional("queue"):
+        filters["queue"] = queue
+    return source.control.retry(all=not filters, **cast("RetryFilters", filters))  # it refuses any other filter
 
 
 def _by_name(change: Callable[[DataSource, str], object], said: str, question: str = "", verb: str = "") -> Action:
@@ -140,12 +183,7 @@ def _ask_rate(source: DataSource, form: Form) -> Confirmation:
 
 
 def _set_rate(source: DataSource, form: Form) -> int:
-    typed = form.one("number")
-    try:
-        rate = float(typed)
-    except ValueError as error:
-        raise BadQuery(f"The form field 'number' is not a number: {typed!r:.40}.") from error
-    set_limit(source.broker, form.one("name"), rate=rate)
+    set_limit(source.broker, form.one("name"), rate=form.amount("number"))
     return 1
 
 
@@ -175,7 +213,12 @@ def _drop(source: DataSource, form: Form) -> int:
 
 
 def _replay_all(source: DataSource, form: Form) -> int:
-    return sum(source.control.replay(ids, **filters) for ids, filters in _asked_about(source, form))
+    rate = form.amount("number") if form.optional("number") else None
+    parts = _asked_about(source, form)
+    if rate is not None and len(parts) > 1:  # a call for each queue would multiply the rate
+        all_ids = frozenset[str]().union(*(ids for ids, _ in parts))
+        parts = [(all_ids, _filters(source, form, form.number("asked")))]
+    return sum(source.control.replay(ids, per_second=rate, **filters) for ids, filters in parts)
 
 
 def _drop_all(source: DataSource, form: Form) -> int:
@@ -205,6 +248,8 @@ def _filters(source: DataSource, form: Form, now: int) -> DeadFilters:
         filters["task"] = task
     if reason := form.optional("reason"):
         filters["reason"] = reason
+    if error := form.optional("error"):
+        filters["error"] = error
     if "tags" in form.fields:
         filters["tags"] = source.parse_tags(form.optional("tags"))
         if not filters["tags"]:
@@ -247,13 +292,25 @@ def _all_fitting(verb: str) -> Callable[[DataSource, Form], Confirmation]:
         asked = now_ms()
         letters = _fitting(source, form, asked)
         count = sum(map(len, letters.values()))
-        queue = form.optional("queue")
-        parts = [f"of queue {queue}" if queue else "of all queues"]
-        parts += [f"{words} {form.optional(name)}" for name, words in _FILTER_WORDS.items() if form.optional(name)]
-        text = f"{verb} {_letters(count)} {', '.join(parts)}?"
+        text = f"{verb} {_letters(count)} {_describe_filters(source, form)}?"
         return Confirmation(text, {"asked": asked, "count": count}, source.describe_namespaces(letters))
 
     return ask
+
+
+def _ask_replay_all(source: DataSource, form: Form) -> Confirmation:
+    return _all_fitting("Replay")(source, form)._replace(
+        number=("Jobs per second", None), allows_fractions=True, hint="Leave it empty to replay them all at once."
+    )
+
+
+def _describe_filters(source: DataSource, form: Form) -> str:
+    queue = form.optional("queue")
+    given = {name: form.optional(name) for name in _FILTER_WORDS}
+    if given["error"] and (group := source.error_group(given["error"])):
+        given["error"] += f" ({group.exception or group.reason} in {group.task or 'plain messages'})"
+    parts = [f"{words} {given[name]}" for name, words in _FILTER_WORDS.items() if given[name]]
+    return ", ".join([f"of queue {queue}" if queue else "of all queues", *parts])
 
 
 ACTIONS: Mapping[str, Action] = MappingProxyType(
@@ -275,8 +332,14 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
         ),
         "replay": Action(_replay, "{n} replayed."),
         "drop": Action(_drop, "{n} dropped.", _ticked("Drop"), "Drop permanently"),
-        "replay-all": Action(_replay_all, "{n} replayed.", _all_fitting("Replay"), "Replay"),
-        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently"),
+        "replay-all": Action(_replay_all, "{n} replayed.", _ask_replay_all, "Replay", subject="error"),
+        "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("Drop"), "Drop permanently", subject="error"),
+        "retry": Action(_retry, "{n} waiting retries start now.", _ask_retry, "Retry now", subject="error"),
+        "pause-task": Action(_pause_task, "Task paused.", _ask_pause_task, "Pause task", subject="name"),
+        "resume-task": _by_name(
+            lambda source, name: source.control.resume_task(name),
+            "Task resumed. Its jobs can take up to 30 seconds to start.",
+        ),
         "set-limit": Action(_set_limit, "Limit set to {n}.", _ask_limit, "Set limit", subject="name"),
         "set-rate": Action(_set_rate, "Rate changed.", _ask_rate, "Set rate", subject="name"),
         "reset-limit": _by_name(

@@ -1,4 +1,4 @@
-"""Charts as SVG: bars and lines over minutes. Values in, markup out.
+"""Charts as SVG: bars and lines over time. Values in, markup out.
 
 They are drawn in a box of fixed units that is stretched to the room that there is, so no text stands inside: words
 and axes stand around them in the template. Nothing that a stranger wrote is put in unescaped: the parts are numbers.
@@ -7,22 +7,29 @@ and axes stand around them in the template. Nothing that a stranger wrote is put
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from markupsafe import Markup
 
-from dibs.dashboard.wording import clock
+from dibs.dashboard.columns import Axis
+from dibs.dashboard.wording import minute
+from dibs.dashboard.zones import local
+from dibs.ledger.periods import DAY, HOUR
+from dibs.ledger.releases import Release
+from dibs.ledger.statistics import MINUTE
 
-#: The box: units per minute, and its height.
+#: The box: units per column, and its height.
 _STEP, _HEIGHT = 10, 100
 _GAP = 2
 #: A bar is at least so high, that one job among a million is seen.
 _LEAST = 2.5
+#: The share of a chart's width that the name of a release needs, and the most characters of it that are shown.
+_LABEL_ROOM, _LABEL_LENGTH = 0.3, 12
 
 
 class Series(NamedTuple):
-    """One quantity by the minute."""
+    """One quantity by column."""
 
     #: Its class in the style sheet: a colour that means something.
     kind: str
@@ -42,24 +49,53 @@ class Chart(NamedTuple):
     svg: Markup
     #: What the top of the box is.
     top: float
-    #: Four times along the axis, the oldest first.
+    #: Five times along the axis, the oldest first.
     times: list[str]
     series: Sequence[Series]
+    #: The width of a column in words.
+    unit: str
 
 
-def bars(starts: Sequence[int], series: Sequence[Series], *, summary: str, say: Sequence[str]) -> Chart:
-    """Draw bars on top of each other, a column per minute.
+class Mark(NamedTuple):
+    """The line at which a release first ran."""
+
+    name: str
+    at: int
+    #: In percent of the chart's width.
+    left: float
+    #: Empty if the next mark leaves no room.
+    label: str
+
+
+def marks(releases: Iterable[Release], start: int, end: int) -> list[Mark]:
+    """Return the marks of the releases in a chart from `start` to `end`. Latest first."""
+    found: list[Mark] = []
+    labelled = math.inf
+    for at, name in sorted(((release.at, release.name) for release in releases), reverse=True):
+        if start <= at < end:
+            share, label = (at - start) / (end - start), ""
+            if labelled - share >= _LABEL_ROOM:
+                labelled, label = share, name if len(name) <= _LABEL_LENGTH else name[: _LABEL_LENGTH - 1] + "…"
+            found.append(Mark(name, at, round(share * 100, 2), label))
+    return found
+
+
+def bars(
+    axis: Axis, series: Sequence[Series], *, summary: str, say: Sequence[str], is_duration: bool = False
+) -> Chart:
+    """Draw bars on top of each other, one stack per column.
 
     Args:
-        starts: of the minutes.
+        axis: the columns.
         series: from the bottom up.
         summary: what somebody is told who can't see it.
         say: what each column is about, in words.
+        is_duration: the values are ms.
     """
-    sums = [sum(one.values[place] or 0 for one in series) for place in range(len(starts))]
-    top = nice(max(sums, default=0))
+    sums = [sum(one.values[place] or 0 for one in series) for place in range(len(axis.starts))]
+    top = (_nice_duration if is_duration else nice)(max(sums, default=0))
     parts = []
-    for place in range(len(starts)):
+    for place in range(len(axis.starts)):
         bottom = float(_HEIGHT)
         for one in series:
             value = one.values[place] or 0
@@ -71,13 +107,15 @@ def bars(starts: Sequence[int], series: Sequence[Series], *, summary: str, say: 
                 f'<rect class="{one.kind}" x="{place * _STEP + _GAP / 2:g}" y="{bottom:.2f}" '
                 f'width="{_STEP - _GAP}" height="{height:.2f}"/>'
             )
-    return Chart(_frame(parts, starts, summary, say), top, _times(starts), series)
+    return Chart(_frame(parts, axis.starts, summary, say), top, _times(axis), series, axis.unit)
 
 
-def lines(starts: Sequence[int], series: Sequence[Series], *, summary: str, say: Sequence[str]) -> Chart:
+def lines(
+    axis: Axis, series: Sequence[Series], *, summary: str, say: Sequence[str], is_duration: bool = False
+) -> Chart:
     """Draw a line per series with the area below the first one. What nobody knows is a gap."""
     known = [value for one in series for value in one.values if value is not None]
-    top = nice(max(known, default=0))
+    top = (_nice_duration if is_duration else nice)(max(known, default=0))
     parts = []
     for place, one in enumerate(series):
         for stretch in _stretches(one.values):
@@ -90,13 +128,13 @@ def lines(starts: Sequence[int], series: Sequence[Series], *, summary: str, say:
                 area = f"{points[0][0]:g},{_HEIGHT} {drawn} {points[-1][0]:g},{_HEIGHT}"
                 parts.append(f'<polygon class="{one.kind} area" points="{area}"/>')
             parts.append(f'<polyline class="{one.kind} line" points="{drawn}"/>')
-    return Chart(_frame(parts, starts, summary, say), top, _times(starts), series)
+    return Chart(_frame(parts, axis.starts, summary, say), top, _times(axis), series, axis.unit)
 
 
-def spark(values: Sequence[float | None], kind: str, *, summary: str) -> Markup:
+def spark(values: Sequence[float | None], kind: str, *, summary: str, marks: Sequence[Mark] = ()) -> Markup:
     """Draw a small line without axes, for a row of a table."""
     top = max((value for value in values if value is not None), default=0) or 1
-    parts = []
+    parts = [f'<line class="release" x1="{mark.left}%" x2="{mark.left}%" y2="{_HEIGHT}"/>' for mark in marks]
     for stretch in _stretches(values):
         points = [((at + 0.5) * _STEP, _HEIGHT - 4 - value / top * (_HEIGHT - 8)) for at, value in stretch]
         if len(points) == 1:
@@ -120,6 +158,11 @@ def nice(value: float) -> float:
     return next(step * magnitude for step in (1, 2, 5, 10) if value <= step * magnitude)
 
 
+def _nice_duration(ms: float) -> float:
+    unit = next((unit for unit in (DAY, HOUR, MINUTE) if ms > unit), 1)
+    return nice(ms / unit) * unit
+
+
 def _stretches(values: Sequence[float | None]) -> list[list[tuple[int, float]]]:
     """Part the values at the gaps, with their places."""
     found: list[list[tuple[int, float]]] = [[]]
@@ -136,7 +179,7 @@ def _frame(parts: Sequence[str], starts: Sequence[int], summary: str, say: Seque
     grid = "".join(f'<line class="grid" x1="0" x2="{width}" y1="{y}" y2="{y}"/>' for y in (0, 50, 100))
     columns = Markup("").join(
         Markup('<rect class="column" x="{}" y="0" width="{}" height="{}"><title>{}  {}</title></rect>').format(
-            place * _STEP, _STEP, _HEIGHT, clock(start)[:-3], words
+            place * _STEP, _STEP, _HEIGHT, minute(start), words
         )
         for place, (start, words) in enumerate(zip(starts, say, strict=True))
     )
@@ -146,6 +189,8 @@ def _frame(parts: Sequence[str], starts: Sequence[int], summary: str, say: Seque
     )
 
 
-def _times(starts: Sequence[int]) -> list[str]:
-    quarter = len(starts) // 4
-    return [clock(starts[place])[:-3] for place in (0, quarter, 2 * quarter, 3 * quarter)]
+def _times(axis: Axis) -> list[str]:
+    start, length = axis.starts.start, axis.end - axis.starts.start
+    form = "%H:%M" if length < 2 * DAY else "%a %H:%M" if length < 4 * DAY else "%d %b"
+    times = [local(start + length * quarter // 4).strftime(form) for quarter in range(5)]
+    return [*times[:-1], "now"] if axis.is_live else times

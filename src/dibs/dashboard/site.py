@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime as dt
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -27,6 +28,7 @@ from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.view import PageView, Renderer
 from dibs.dashboard.watch import Broadcaster, stream
+from dibs.dashboard.zones import ZONE_COOKIE, read_zone, showing
 from dibs.errors import BrokerError, DibsError
 from dibs.metrics.ages import QueueAges
 from dibs.metrics.exposition import CONTENT_TYPE, render
@@ -104,7 +106,7 @@ class Site:
     async def _page(self, request: Request) -> Response:
         pairs = [pair for pair in request.query_params.multi_items() if pair[0] not in _DID]
         path = _inner_path(request)
-        view = PageView(path, read_query(PAGES[path].query, pairs), _root(request))
+        view = PageView(path, read_query(PAGES[path].query, pairs), _root(request), _zone(request))
         if "text/event-stream" in request.headers.get("accept", ""):
             if self._is_polling:
                 return Response(await self.watch.poll_once(view), media_type="text/event-stream")
@@ -178,6 +180,8 @@ class Site:
             raise HTTPException(403, "This dashboard is read-only.")
         form = await self._read_form(request)
         name, _, rest = form.one("do").partition(" ")
+        if name == "stack":
+            return await self._show_stack(request, form, rest)
         action = ACTIONS.get(name)
         if action is None:
             raise HTTPException(400, "Unknown action.")
@@ -195,6 +199,13 @@ class Site:
         back = _back(form)
         more = urlencode({"did": name, "n": count})
         return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{more}", 303)
+
+    async def _show_stack(self, request: Request, form: Form, job_id: str) -> Response:
+        """Ask a worker for a job's stack. It is an action, because it makes the worker do something."""
+        stack = await self._in_thread(lambda: self._source.control.stack(job_id))
+        more = {"stack": stack, "back": _back(form), "token": self._cookies.visitor(request)}
+        with showing(_zone(request)):
+            return HTMLResponse(self._renderer.message("stack.html", _root(request), **more))
 
     def _ask(self, request: Request, form: Form, question: Confirmation, verb: str) -> Response:
         """Return the page that asks whether somebody is sure."""
@@ -301,6 +312,10 @@ class Site:
 def _root(request: Request) -> str:
     root: str = request.scope.get("root_path", "")
     return root.rstrip("/")
+
+
+def _zone(request: Request) -> dt.tzinfo | None:
+    return read_zone(request.cookies.get(ZONE_COOKIE))
 
 
 def _inner_path(request: Request) -> str:

@@ -1,22 +1,24 @@
 """What the dashboard asks, and of whom: the one place where it meets broker and ledger.
 
-Everything here blocks, and is called in threads. Nothing is kept but a few samples of how deep the queues are.
+Everything here blocks, and is called in threads. It keeps samples of the queues' depths, and slow answers.
 """
 
 from __future__ import annotations
 
+import datetime as dt
 import threading
 import time
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 import msgspec
 
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.client import audit
 from dibs.client.flow_place import FlowPlace, read_place
+from dibs.client.forecast import forecast_queues
 from dibs.client.limits import read_limits
 from dibs.client.schedules import Schedules
 from dibs.client.search import DeadFilters, JobFilters, select_dead
@@ -26,16 +28,24 @@ from dibs.client.terms import parse_search
 from dibs.control import Control
 from dibs.errors import BadOption, BrokerBusy, BrokerError
 from dibs.functions.function import signature_of
+from dibs.ledger.audit import AuditRecord
+from dibs.ledger.error_report import ErrorGroup
+from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.ledger import Ledger
+from dibs.ledger.releases import Release
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
+from dibs.model.pauses import PausedTask
+from dibs.model.ranges import Range
 from dibs.process.cache import Cached
 from dibs.text.namespaces import describe_namespaces
 
 if TYPE_CHECKING:
     from dibs.app import Dibs
+
+T = TypeVar("T")
 
 #: Seconds for which a count of the queues is good enough: pages that are asked for together share one.
 _FRESH = 0.5
@@ -48,6 +58,16 @@ _TIMEOUT = 2.0
 _MINUTES = 60
 #: Seconds for which the names of the recorded tasks are reused, if listing them took long.
 _TASKS_FRESH = 30.0
+#: The most answers that `history` keeps.
+_ANSWERS = 64
+
+
+class _Answer:
+    """The cached result of a query. Each caller replaces `read`, because a range such as "3h" moves with time."""
+
+    def __init__(self, read: Callable[[], Any]) -> None:
+        self.read = read
+        self.cached = Cached(lambda: self.read())  # noqa: PLW0108 -- must look up the current `read`
 
 
 class DataSource:
@@ -72,6 +92,7 @@ class DataSource:
         self._depths: deque[tuple[int, dict[str, int]]] = deque(maxlen=_MINUTES)
         self._recorded_tasks: frozenset[str] = frozenset()
         self._tasks_fresh_until = 0.0
+        self._answers: dict[Hashable, _Answer] = {}
         self.limits = Cached(lambda: read_limits(app.broker, app._gating.limits))  # noqa: SLF001
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
@@ -146,7 +167,7 @@ class DataSource:
 
     def forget(self) -> None:
         """Have the next `board` ask anew: something was changed. Waits for nobody."""
-        self._last = []
+        self._last, self._answers = [], {}
         for cached in (self.limits, self.schedule_list, self.schedule_metrics):
             cached.forget()
 
@@ -165,6 +186,46 @@ class DataSource:
                 known = minutes.get((start, queue)) or Minute(start=start, queue=queue)
                 minutes[start, queue] = msgspec.structs.replace(known, depth=depth)
         return sorted(minutes.values(), key=lambda minute: minute.start)
+
+    def history(self, key: Hashable, read: Callable[[], T]) -> T:
+        """Return the result of a query of the ledger. A slow one is reused for a while by calls with the same key."""
+        self._catch_up()
+        answers = self._answers
+        if key not in answers and len(answers) >= _ANSWERS:
+            answers.clear()
+        answer = answers.setdefault(key, _Answer(read))
+        answer.read = read
+        result: T = answer.cached.get()
+        return result
+
+    def error_group(self, id: str) -> ErrorGroup | None:  # noqa: A002 -- the word of the API
+        """Return a group of errors, or None if it has no failure in the last 30 days."""
+        if self.board().no_ledger:
+            return None
+        self._catch_up()
+        return next(iter(self.control.errors(since=dt.timedelta(days=30), error=id).groups), None)
+
+    def releases(self) -> list[Release]:
+        """Return the changes of the release, oldest first."""
+        return [] if self.board().no_ledger else self.history("releases", self.broker.ledger.releases)
+
+    def forecasts(self, board: StatusSnapshot) -> dict[str, Forecast]:
+        """Return the forecast of each queue."""
+        if board.no_ledger or not any(queue.ready and queue.consumers for queue in board.queues):
+            return forecast_queues(self.broker, board)
+        states = tuple((queue.name, not queue.ready, queue.is_paused, not queue.consumers) for queue in board.queues)
+        return self.history(("forecasts", states), lambda: forecast_queues(self.broker, board))
+
+    def paused_tasks(self) -> dict[str, PausedTask]:
+        """Return the paused tasks by name."""
+        return {} if self.board().no_ledger else {pause.task: pause for pause in self.control.paused_tasks()}
+
+    def actions(self, within: Range | None, *, limit: int) -> list[AuditRecord]:
+        """Return the audit's records in a range, or else the latest ones."""
+        if self.board().no_ledger:
+            return []
+        self._catch_up()
+        return self.control.audit(since=within and within.since, until=within and within.until, limit=limit)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return the runs that ended since then, the latest first."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import hashlib
 import time
 from collections.abc import Mapping
@@ -13,9 +14,11 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
+from dibs.dashboard.ranges import PRESETS, BadRange
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.wording import FILTERS
+from dibs.dashboard.zones import showing
 
 #: Blocks of a template whose names begin so are sent while somebody looks.
 LIVE = "live"
@@ -29,6 +32,8 @@ class PageView(NamedTuple):
     query: Query
     #: Under which path the dashboard is mounted; "" for none.
     root: str
+    #: The browser's time zone. None: it is unknown, and the server's is used.
+    zone: dt.tzinfo | None = None
 
     @property
     def page(self) -> PageSpec:
@@ -58,6 +63,7 @@ class Renderer:
             "target": target,
             "stamp": _stamp(),
         }
+        self._environment.globals["presets"] = list(PRESETS)
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module
 
     def page(self, view: PageView, **more: Any) -> str:
@@ -66,8 +72,9 @@ class Renderer:
         Raises:
             BrokerError: the broker can't be asked.
         """
-        template = self._environment.get_template(view.page.template)
-        return template.render(self._context(view, self._look(view)), gone=None, **more)
+        with showing(view.zone):
+            name, shown = self._look(view)
+            return self._environment.get_template(name).render(self._context(view, shown), gone=None, **more)
 
     def page_without(self, view: PageView, why: str, **more: Any) -> str:
         """Return a page that says why the broker can't be asked. Asks nobody."""
@@ -79,24 +86,29 @@ class Renderer:
         Raises:
             BrokerError: the broker can't be asked.
         """
-        context = self._context(view, self._look(view))
         regions: dict[str, str] = {}
-        for name in (_LAYOUT, view.page.template):
-            template = self._environment.get_template(name)
-            regions |= {block: _render(template, block, context) for block in template.blocks if _is_live(block)}
+        with showing(view.zone):
+            name, shown = self._look(view)
+            context = self._context(view, shown)
+            for template in map(self._environment.get_template, (_LAYOUT, name)):
+                regions |= {block: _render(template, block, context) for block in template.blocks if _is_live(block)}
         return regions
 
     def message(self, name: str, root: str, **more: Any) -> str:
         """Return a page that only says something: an error, a question, the login."""
         return self._environment.get_template(name).render(self._fixed, root=root, **more)
 
-    def _look(self, view: PageView) -> Shown:
-        return view.page.look(self._source, view.query)
+    def _look(self, view: PageView) -> tuple[str, Shown]:
+        """Return the name of the template, and its values."""
+        try:
+            return view.page.template, view.page.look(self._source, view.query)
+        except BadRange as error:
+            return "bad_range.html", {"board": self._source.board(), "problem": str(error)}
 
     def _context(self, view: PageView, shown: Mapping[str, Any]) -> dict[str, Any]:
         return {
             **self._fixed,
-            "zone": time.strftime("%Z"),
+            "zone": f"Local time ({view.zone})" if view.zone else f"Server time ({time.strftime('%Z')})",
             "root": quote(view.root),
             "page": view.page,
             "query": view.query,

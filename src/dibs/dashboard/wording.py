@@ -10,11 +10,14 @@ from typing import Any
 from markupsafe import Markup, escape
 
 from dibs.client.terms import format_tags
+from dibs.dashboard.zones import local
+from dibs.model.message import now_ms
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
 from dibs.system.dates import LAST_MS
+from dibs.text.actions import describe_action, describe_source, describe_user
 from dibs.text.escaping import amount, visible
 from dibs.text.rates import format_rate
 
@@ -52,6 +55,19 @@ def number(value: float | None) -> str:
     return "–" if value is None else f"{value:,.0f}".replace(",", "\u202f")
 
 
+def percent(share: float) -> str:
+    """Return a fraction as a percentage: "62 %", "0.4 %"."""
+    return f"{share * 100:.{1 if 0 < share < 0.0995 else 0}f}\u202f%"
+
+
+def change(fraction: float) -> str:
+    """Return a relative change: "+12 %", "−40 %", and from ten times on "×14"."""
+    if fraction >= 9:
+        return f"×{number(fraction + 1)}"
+    points = round(fraction * 100)
+    return f"{'+' if points > 0 else '−' if points else ''}{abs(points)}\u202f%"
+
+
 def duration(ms: float | None) -> str:
     """Return a length of time in two figures or so: "12 ms", "3.4 s", "2 min 5 s", "3 h 20 min", "4 d 2 h"."""
     if ms is None:
@@ -70,13 +86,18 @@ def duration(ms: float | None) -> str:
 
 
 def clock(ms: int | None, now: int | None = None) -> str:
-    """Return a time of day, with the date where that is not today's; in the time zone of the server."""
+    """Return a time of day in the page's zone, with the date if that is not today."""
     if ms is None:
         return "–"
-    then = time.localtime(min(ms, LAST_MS) / 1000)
-    today = time.localtime((now if now is not None else time.time() * 1000) / 1000)
-    form = "%H:%M:%S" if then[:3] == today[:3] else "%d %b %H:%M:%S"
-    return time.strftime(form if then[0] == today[0] else "%Y-%m-%d %H:%M", then)
+    then, today = local(ms), local(now if now is not None else now_ms())
+    form = "%H:%M:%S" if then.date() == today.date() else "%d %b %H:%M:%S"
+    return then.strftime(form if then.year == today.year else "%Y-%m-%d %H:%M")
+
+
+def minute(ms: int, now: int | None = None) -> str:
+    """Return `clock` without the seconds."""
+    shown = clock(ms, now)
+    return shown[:-3] if shown.count(":") == 2 else shown
 
 
 def moment(ms: int | None, now: int | None = None) -> Markup:
@@ -84,7 +105,7 @@ def moment(ms: int | None, now: int | None = None) -> Markup:
     if ms is None:
         return Markup('<span class="none">–</span>')
     ms = min(ms, LAST_MS)
-    full = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(ms / 1000)) + f".{ms % 1000:03d}"
+    full = f"{local(ms):%Y-%m-%d %H:%M:%S}.{ms % 1000:03d}"
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(ms / 1000)) + "Z"
     return Markup('<time datetime="{}" title="{}">{}</time>').format(stamp, full, clock(ms, now))
 
@@ -163,10 +184,13 @@ def tag_links(tags: dict[str, str]) -> list[tuple[str, str]]:
 FILTERS: dict[str, Any] = {
     "tag_links": tag_links,
     "number": number,
+    "percent": percent,
+    "change": change,
     "amount": amount,
     "rate": format_rate,
     "duration": duration,
     "clock": clock,
+    "minute": minute,
     "moment": moment,
     "ago": ago,
     "relative": relative,
@@ -180,4 +204,7 @@ FILTERS: dict[str, Any] = {
     "gist": gist_of,
     "pretty": pretty,
     "short_id": short_id,
+    "action": describe_action,
+    "user": describe_user,
+    "source": describe_source,
 }

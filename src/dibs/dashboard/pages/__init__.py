@@ -10,9 +10,24 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from dibs.dashboard.page import PageSpec
-from dibs.dashboard.pages import dead, job, jobs, limits, overview, queues, schedule, schedules, workers
+from dibs.dashboard.pages import (
+    dead,
+    errors,
+    job,
+    jobs,
+    limits,
+    overview,
+    queues,
+    schedule,
+    schedules,
+    tasks,
+    workers,
+)
 
 #: By path below the dashboard's root.
 PAGES: Mapping[str, PageSpec] = MappingProxyType(
-    {each.PAGE.path: each.PAGE for each in (overview, queues, jobs, job, dead, schedules, schedule, limits, workers)}
+    {
+        each.PAGE.path: each.PAGE
+        for each in (overview, queues, tasks, errors, jobs, job, dead, schedules, schedule, limits, workers)
+    }
 )

@@ -21,6 +21,7 @@ class DeadQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=Tr
     queue: str | None = None
     task: str | None = None
     reason: str | None = None
+    error: str | None = None
     tags: str | None = None
     since: Age | None = None
     after: str | None = None
@@ -36,6 +37,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
         queue=filters.queue,
         task=filters.task,
         reason=query.reason,
+        error=query.error,
         tags=source.parse_tags(query.tags),
         since=AGES[query.since] if query.since else None,
         limit=_ROWS,
@@ -50,7 +52,7 @@ def look(source: DataSource, query: DeadQuery) -> Shown:
         "reasons": Reason.__args__,  # type: ignore[attr-defined]  # typing gives Literal no such attribute
         "ages": list(AGES),
         "tasks": source.tasks(),
-        "is_filtered": bool(query.task or query.tags or query.reason or query.since),
+        "is_filtered": bool(query.task or query.tags or query.reason or query.error or query.since),
     }
 
 

@@ -34,6 +34,7 @@ def look(source: DataSource, query: JobQuery) -> Shown:
         "job": job,
         "now": now,
         "blockers": read_blockers(source.broker, job),
+        "pause": source.paused_tasks().get(job.task or "") if job.status in {"ready", "delayed", "pending"} else None,
         "place": source.place(job),
         "count_by_task": count_by_task,
         "life": draw(job, now),

@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Literal
 
 from dibs.dashboard.filters import resolve
-from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.page import PageSpec, Shown
+from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
 from dibs.ledger.job_info import STATUSES, Status
 from dibs.model.message import now_ms
@@ -18,13 +19,15 @@ Age = Literal["5m", "1h", "24h", "7d"]
 AGES: dict[str, int] = {"5m": 300, "1h": 3600, "24h": 86_400, "7d": 604_800}
 
 
-class JobsQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+class JobsQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Which jobs, and from where on."""
 
     status: Status | None = None
     queue: str | None = None
     task: str | None = None
     tags: str | None = None
+    error: str | None = None
+    #: Older links have this instead of `from`.
     since: Age | None = None
     after: str | None = None
     #: What was searched for and not found.
@@ -35,13 +38,16 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
     """Return a page of jobs."""
     board = source.board()
     now = now_ms()
+    asked = query.read(now) if query.start or query.end else None
     filters = resolve(source, query.queue, query.task)
     found = source.jobs(
         status=query.status,
         queue=filters.queue,
         task=filters.task,
         tags=source.parse_tags(query.tags),
-        since=AGES[query.since] if query.since else None,
+        error=query.error,
+        since=asked.since if asked and query.start else AGES.get(query.since or ""),
+        until=asked.until if asked and query.end else None,
         limit=_ROWS,
         after=query.after,
     )
@@ -52,7 +58,8 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
         "tag_hint": source.explain_tags(query.tags, found),
         "now": now,
         "statuses": STATUSES,
-        "ages": list(AGES),
+        "period": asked,
+        "can_retry": source.broker.capabilities.counts_held,
         "tasks": source.tasks(),
         "similar": _similar(query.missing, source.all_tasks()) if query.missing else [],
     }

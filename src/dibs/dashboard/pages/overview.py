@@ -1,41 +1,61 @@
-"""The overview: is all well? The last hour in charts, each queue in a row, and who ran what when."""
+"""The overview: is all well? Charts, each queue in a row, the runs of each worker, and the latest actions."""
 
 from __future__ import annotations
 
-from typing import Literal
+import heapq
+from typing import Annotated, Literal
+
+import msgspec
 
 from dibs.client.status import StatusSnapshot
-from dibs.dashboard.charts import Chart, Series, bars, lines, spark
-from dibs.dashboard.hour import Hour
-from dibs.dashboard.page import PageSpec, Query, Shown
+from dibs.dashboard.charts import Chart, Mark, Series, bars, lines, marks, spark
+from dibs.dashboard.columns import Axis, Columns
+from dibs.dashboard.page import PageSpec, Shown
+from dibs.dashboard.ranges import RangeQuery
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.timeline import Timeline, lay_out
 from dibs.dashboard.wording import duration, number
-from dibs.ledger.slots import busy
+from dibs.dashboard.zones import shown_zone
+from dibs.ledger import periods, slots
 from dibs.ledger.statistics import MINUTE
+from dibs.model.ranges import Range
 
+_DEFAULT_RANGE = "1h"
 #: How far back the timeline goes, in ms.
 _SPANS = {"1m": MINUTE, "5m": 5 * MINUTE, "15m": 15 * MINUTE, "1h": 60 * MINUTE}
 #: So many runs that failed, and so many others, are looked at at the most.
 _RUNS = 1000
-_FAILURES = 8
+_FAILURES, _LONGEST_RUNNING = 8, 5
+_ACTIONS, _MOST_ACTIONS = 8, 200
 #: The part of runs that failed from which on it is shown in colour.
 _WORRYING, _BAD = 0.02, 0.2
 
 
-class OverviewQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """How far back the timeline goes."""
+class OverviewQuery(RangeQuery, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The range of the charts, how far back the timeline goes, and the most actions to list."""
 
     span: Literal["1m", "5m", "15m", "1h"] = "5m"
+    actions: Annotated[int, msgspec.Meta(ge=1, le=_MOST_ACTIONS)] = _ACTIONS
 
 
 def look(source: DataSource, query: OverviewQuery) -> Shown:
     """Return all that the overview shows."""
     board = source.board()
     now = board.at
-    hour = Hour(source.minutes(now - 59 * MINUTE), now)
+    asked = query.read(now, _DEFAULT_RANGE) if query.start or query.end else None
+    hour = Columns(source.minutes(now - 59 * MINUTE), Axis.last_hour(now))
+    if asked is None or board.no_ledger:
+        shown, drawn = Range(hour.axis.starts.start, hour.axis.end, shown_zone()), hour
+    else:
+        shown, drawn = source.history(
+            ("queues", query.start, query.end, asked.zone), lambda: _read(source, asked, now)
+        )
     totals = hour.totals()
     rate = totals.failures / totals.outcomes if totals.outcomes else 0.0
+    releases = source.releases()
+    marked = marks(releases, drawn.axis.starts.start, drawn.axis.end)
+    timeline = _timeline(source, board, query)
+    running = ((job, worker) for worker in board.workers for job in slots.running(worker))
     return {
         "board": board,
         "counts_held": source.broker.capabilities.counts_held,
@@ -44,79 +64,96 @@ def look(source: DataSource, query: OverviewQuery) -> Shown:
         "alarm": "bad" if rate >= _BAD else "warn" if rate >= _WORRYING else "",
         "last": _last_minute(hour),
         "slots": sum(worker.slots for worker in board.workers),
-        "busy": sum(map(busy, board.workers)),
-        "throughput": _throughput(hour),
-        "waiting": _waiting(hour),
-        "depth": _depth(hour),
-        "rows": _rows(board, hour),
-        "timeline": _timeline(source, board, query),
+        "busy": sum(map(slots.busy, board.workers)),
+        "default_range": _DEFAULT_RANGE,
+        "period": shown,
+        "marks": marked,
+        "throughput": _throughput(drawn),
+        "waiting": _waiting(drawn),
+        "depth": _depth(drawn),
+        "rows": _rows(board, drawn, marked),
+        "forecasts": source.forecasts(board),
+        "paused": source.paused_tasks(),
+        "timeline": timeline,
+        "timeline_marks": marks(releases, timeline.since, timeline.until),
+        "longest": heapq.nsmallest(_LONGEST_RUNNING, running, key=lambda each: each[0].since),
         "failures": source.failures(limit=_FAILURES),
+        "actions": source.actions(asked, limit=query.actions + 1),
+        "most_actions": _MOST_ACTIONS,
     }
 
 
-def _last_minute(hour: Hour) -> dict[str, float | None]:
+def _read(source: DataSource, asked: Range, now: int) -> tuple[Range, Columns]:
+    """Return the range as the ledger rounds it, and its sums."""
+    window = periods.window(asked.start, asked.end, now)
+    step = window.step(now)
+    columns = Columns(source.ledger.queue_sums(window, step), Axis.of(window, step, now))
+    return asked._replace(start=window.start, end=window.end), columns
+
+
+def _last_minute(hour: Columns) -> dict[str, float | None]:
     """Return the numbers of the last minute that is over, or of the present one where that has more."""
     ended, waits = hour.ended(), hour.waits()
     return {"ended": max(ended[-2:]), "wait": waits[-1] if waits[-1] is not None else waits[-2]}
 
 
-def _throughput(hour: Hour) -> Chart:
+def _throughput(columns: Columns) -> Chart:
     kinds = (("done", "done"), ("cancelled", "cancelled"), ("retry", "retried"), ("dead", "dead"))
-    series = [Series(kind, name, hour.counts(name)) for kind, name in kinds]
+    series = [Series(kind, name, columns.counts(name)) for kind, name in kinds]
     say = [
         ", ".join(f"{number(one.values[place])} {one.name}" for one in series if one.values[place]) or "nothing"
-        for place in range(len(hour.starts))
+        for place in range(len(columns.axis.starts))
     ]
-    totals = hour.totals()
+    totals = columns.totals()
     return bars(
-        hour.starts,
+        columns.axis,
         series,
-        summary=f"Finished runs per minute over the last hour: {number(totals.done)} done, "
+        summary=f"Finished runs: {number(totals.done)} done, "
         f"{number(totals.retried)} retried, {number(totals.dead)} dead, "
-        f"{number(totals.cancelled)} cancelled; at most {number(max(hour.ended()))} a minute.",
+        f"{number(totals.cancelled)} cancelled; at most {number(max(columns.ended()))} {columns.axis.unit}.",
         say=say,
     )
 
 
-def _waiting(hour: Hour) -> Chart:
-    mean, longest = hour.waits(), hour.longest()
-    totals = hour.totals()
+def _waiting(columns: Columns) -> Chart:
+    mean, longest = columns.waits(), columns.longest()
+    totals = columns.totals()
     return lines(
-        hour.starts,
+        columns.axis,
         [Series("wait", "mean", mean), Series("longest", "longest", longest)],
-        summary=f"Waiting time per minute over the last hour: {duration(totals.wait)} on average, "
-        f"{duration(totals.longest)} at most.",
+        summary=f"Waiting time: {duration(totals.wait)} on average, {duration(totals.longest)} at most.",
         say=[
             "no job started" if one is None else f"{duration(one)} on average, longest {duration(most)}"
             for one, most in zip(mean, longest, strict=True)
         ],
+        is_duration=True,
     )
 
 
-def _depth(hour: Hour) -> Chart:
-    depths = hour.depths()
+def _depth(columns: Columns) -> Chart:
+    depths = columns.depths()
     known = [depth for depth in depths if depth is not None]
     return lines(
-        hour.starts,
+        columns.axis,
         [Series("depth", "waiting", depths)],
-        summary=f"Waiting jobs over the last hour: "
-        f"{number(known[-1] if known else None)} now, {number(max(known, default=None))} at most.",
+        summary=f"Waiting jobs: {number(known[-1] if known else None)} at the end, "
+        f"{number(max(known, default=None))} at most.",
         say=["not counted" if depth is None else f"{number(depth)} waiting" for depth in depths],
     )
 
 
-def _rows(board: StatusSnapshot, hour: Hour) -> list[Shown]:
-    by_queue, rows = hour.by_queue(), []
+def _rows(board: StatusSnapshot, columns: Columns, marked: list[Mark]) -> list[Shown]:
+    by_queue, rows = columns.by_queue(), []
     for queue in board.queues:
-        own = by_queue.get(queue.name) or Hour((), hour.starts[-1])
+        own = by_queue.get(queue.name) or Columns((), columns.axis)
         totals, ended, waits, depths = own.totals(), own.ended(), own.waits(), own.depths()
         rows.append(
             {
                 "queue": queue,
                 "totals": totals,
-                "ended": spark(ended, "done", summary=f"{number(sum(ended))} finished in the last hour"),
-                "waits": spark(waits, "wait", summary=f"{duration(totals.wait)} average wait"),
-                "depths": spark(depths, "depth", summary=f"{number(queue.ready)} waiting now"),
+                "ended": spark(ended, "done", summary=f"{number(sum(ended))} finished", marks=marked),
+                "waits": spark(waits, "wait", summary=f"{duration(totals.wait)} average wait", marks=marked),
+                "depths": spark(depths, "depth", summary=f"{number(queue.ready)} waiting now", marks=marked),
             }
         )
     return rows

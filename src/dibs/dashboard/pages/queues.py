@@ -14,7 +14,12 @@ def look(source: DataSource, query: QueuesQuery) -> Shown:
     """Return what each queue holds."""
     del query
     board = source.board()
-    return {"board": board, "counts_held": source.broker.capabilities.counts_held}
+    return {
+        "board": board,
+        "counts_held": source.broker.capabilities.counts_held,
+        "forecasts": source.forecasts(board),
+        "paused": source.paused_tasks(),
+    }
 
 
 PAGE = PageSpec("/queues", "Queues", "Queues", "queues.html", QueuesQuery, look)

@@ -191,6 +191,10 @@
   addEventListener("pagehide", disconnect);
   addEventListener("pageshow", (event) => event.persisted && connect());
 
+  // The server shows and reads times in this zone, from the first update on.
+  const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  document.cookie = `dibs-zone=${zone}; path=${new URL(".", find.form.action).pathname}; max-age=31536000; samesite=lax`;
+
   button.hidden = false;
   show("wait");
   reveal(document);

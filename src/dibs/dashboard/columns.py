@@ -1,17 +1,48 @@
-"""The last hour in numbers: what the ledger counted by minute and queue, as series that charts can draw."""
+"""The queues' sums over a range of time, in columns of equal width: the series that charts draw."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from dibs.dashboard.wording import duration
+from dibs.ledger.periods import DAY, HOUR, Window, floor
 from dibs.ledger.statistics import MINUTE, Minute
 
-_MINUTES = 60
+
+class Axis(NamedTuple):
+    """The columns of a chart."""
+
+    #: In ms since 1970. The step is the width of a column.
+    starts: range
+    #: The last column is the present one.
+    is_live: bool = True
+
+    @classmethod
+    def of(cls, window: Window, step: int, now: int) -> Axis:
+        """Return the columns of the ledger's sums. A window that is empty gets one column."""
+        return cls(window.starts(step) or range(window.start, window.start + step, step), window.end > now)
+
+    @classmethod
+    def last_hour(cls, now: int) -> Axis:
+        """Return sixty minutes up to the present one."""
+        end = floor(now, MINUTE) + MINUTE
+        return cls(range(end - HOUR, end, MINUTE))
+
+    @property
+    def unit(self) -> str:
+        """The width of a column in words: "per minute", "per 15 min"."""
+        step = self.starts.step
+        return "per " + ({MINUTE: "minute", HOUR: "hour", DAY: "day"}.get(step) or duration(step))
+
+    @property
+    def end(self) -> int:
+        """The end of the last column."""
+        return self.starts[-1] + self.starts.step
 
 
 class Totals(NamedTuple):
-    """What happened in the hour."""
+    """What happened in all columns."""
 
     done: int
     retried: int
@@ -34,34 +65,30 @@ class Totals(NamedTuple):
         return self.retried + self.dead
 
 
-class Hour:
-    """Sixty minutes up to the present one, of some queues."""
+class Columns:
+    """The sums of some queues along an axis."""
 
-    def __init__(self, minutes: Iterable[Minute], now: int) -> None:
-        first = now - now % MINUTE - (_MINUTES - 1) * MINUTE
-        self.starts = [first + place * MINUTE for place in range(_MINUTES)]
-        self._minutes = [minute for minute in minutes if first <= minute.start <= now]
-        self._places: list[list[Minute]] = [[] for _ in self.starts]
+    def __init__(self, minutes: Iterable[Minute], axis: Axis) -> None:
+        self.axis = axis
+        first, end, width = axis.starts.start, axis.end, axis.starts.step
+        self._minutes = [minute for minute in minutes if first <= minute.start < end]
+        self._places: list[list[Minute]] = [[] for _ in axis.starts]
         for minute in self._minutes:
-            self._places[(minute.start - first) // MINUTE].append(minute)
+            self._places[(minute.start - first) // width].append(minute)
 
-    def of(self, queue: str) -> Hour:
-        """Return the hour of one queue."""
-        return Hour([minute for minute in self._minutes if minute.queue == queue], self.starts[-1])
-
-    def by_queue(self) -> dict[str, Hour]:
-        """Return the hour of each queue of which anything was recorded."""
+    def by_queue(self) -> dict[str, Columns]:
+        """Return the columns of each queue of which anything was recorded."""
         parted: dict[str, list[Minute]] = {}
         for minute in self._minutes:
             parted.setdefault(minute.queue, []).append(minute)
-        return {queue: Hour(minutes, self.starts[-1]) for queue, minutes in parted.items()}
+        return {queue: Columns(minutes, self.axis) for queue, minutes in parted.items()}
 
     def counts(self, kind: str) -> list[int]:
-        """Return how often an outcome was recorded in each minute: a field of `Minute`."""
+        """Return the sum of a field of `Minute` in each column."""
         return [sum(getattr(minute, kind) for minute in place) for place in self._places]
 
     def ended(self) -> list[int]:
-        """Return how many runs came to anything in each minute."""
+        """Return how many runs came to anything in each column."""
         kinds = [self.counts(kind) for kind in ("done", "retried", "dead", "cancelled")]
         return [sum(column) for column in zip(*kinds, strict=True)]
 
