@@ -11,13 +11,13 @@ from markupsafe import Markup, escape
 
 from dibs.client.terms import format_tags
 from dibs.dashboard.zones import local
+from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
 from dibs.model.raised import gist
 from dibs.model.selection import exact_pattern
 from dibs.schedules.records import to_ms
 from dibs.schedules.status import format_rule, format_time
 from dibs.system.dates import LAST_MS
-from dibs.text.actions import describe_action, describe_source, describe_user
 from dibs.text.escaping import amount, visible
 from dibs.text.rates import format_rate
 
