@@ -60,7 +60,7 @@ def test_the_interface_is_the_listed_one() -> None:
 
 def test_all_lists_exactly_what_is_there_in_order() -> None:
     modules = {name for name, value in vars(dibs).items() if inspect.ismodule(value)}
-    there = {name for name in vars(dibs) if not name.startswith("_")} - modules
+    there = {name for name in dir(dibs) if not name.startswith("_")} - modules
 
     assert there == set(dibs.__all__)
     assert dibs.__all__ == sorted(dibs.__all__)
@@ -86,6 +86,19 @@ def test_public_methods_have_docstrings(name: str) -> None:
     ]
 
     assert not bare
+
+
+def test_a_misspelled_name_is_not_an_attribute() -> None:
+    assert not hasattr(dibs, "ErrorReports")
+
+
+def test_the_reports_of_operators_are_imported_at_first_use() -> None:
+    code = "import sys, dibs; print(*(module in sys.modules for module in sys.argv[1:]))"
+    modules = {getattr(dibs, name).__module__ for name in set(dibs.__all__) - set(vars(dibs))}
+
+    ran = subprocess.run([sys.executable, "-c", code, *modules], capture_output=True, text=True, check=True)
+
+    assert set(ran.stdout.split()) == {"False"}
 
 
 def test_every_error_stands_in_the_tree_of_the_errors_module() -> None:

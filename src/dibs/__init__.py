@@ -3,6 +3,8 @@
 PYTEST_DONT_REWRITE: without this marker, pytest warns if dibs was imported before its plugin is loaded.
 """
 
+import typing
+
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
 from dibs.client.schedules import Schedules
@@ -70,11 +72,43 @@ from dibs.schedules.rules import Cron, Every
 from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 
+#: The modules in `dibs.ledger` of the reports that only operators need. They are imported at first use.
+_LAZY = {
+    "AuditRecord": "audit",
+    "ErrorGroup": "error_report",
+    "ErrorReport": "error_report",
+    "Forecast": "forecast",
+    "JobStack": "stack",
+    "Release": "releases",
+    "StackFrame": "stack",
+    "TaskReport": "task_sums",
+    "TaskStats": "task_sums",
+}
+
+if typing.TYPE_CHECKING:
+    from dibs.ledger.audit import AuditRecord
+    from dibs.ledger.error_report import ErrorGroup, ErrorReport
+    from dibs.ledger.forecast import Forecast
+    from dibs.ledger.releases import Release
+    from dibs.ledger.stack import JobStack, StackFrame
+    from dibs.ledger.task_sums import TaskReport, TaskStats
+else:  # a type checker that saw `__getattr__` would accept every misspelled name
+
+    def __getattr__(name: str) -> object:
+        if name not in _LAZY:
+            raise AttributeError(f"module 'dibs' has no attribute {name!r}")
+        return getattr(__import__(f"dibs.ledger.{_LAZY[name]}", fromlist=[name]), name)
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_LAZY})
+
+
 __version__ = _VERSION
 
 __all__ = [
     "AccessRefused",
     "AppNotFound",
+    "AuditRecord",
     "Backoff",
     "BadArguments",
     "BadName",
@@ -96,8 +130,11 @@ __all__ = [
     "DibsError",
     "Done",
     "Ended",
+    "ErrorGroup",
+    "ErrorReport",
     "Every",
     "FannedOut",
+    "Forecast",
     "HandoverUncertain",
     "Header",
     "Job",
@@ -106,6 +143,7 @@ __all__ = [
     "JobExists",
     "JobFailed",
     "JobInfo",
+    "JobStack",
     "JobTimeout",
     "LedgerUnavailable",
     "Limit",
@@ -119,6 +157,7 @@ __all__ = [
     "QueueInfo",
     "QueueMismatch",
     "ReceiptLost",
+    "Release",
     "Released",
     "ResultCancelled",
     "ResultError",
@@ -130,10 +169,13 @@ __all__ = [
     "RunInfo",
     "ScheduleInfo",
     "Schedules",
+    "StackFrame",
     "StoreGone",
     "StoreUnusable",
     "Task",
     "TaskOptions",
+    "TaskReport",
+    "TaskStats",
     "TickInfo",
     "Unique",
     "UnknownJob",

@@ -6,7 +6,7 @@ import datetime as dt
 import functools
 import os
 import time
-from typing import Any, Protocol
+from typing import Any, Protocol, overload
 
 import msgspec
 
@@ -141,6 +141,10 @@ def now_ms() -> int:
     return clock.time_ns() // 1_000_000
 
 
+@overload
+def to_datetime(ms: int) -> dt.datetime: ...
+@overload
+def to_datetime(ms: int | None) -> dt.datetime | None: ...
 def to_datetime(ms: int | None) -> dt.datetime | None:
     """Return a stored time as an aware datetime in UTC."""
     return None if ms is None else dt.datetime.fromtimestamp(ms / 1000, dt.UTC)
