@@ -12,6 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+import psycopg
+
 from bench.system import Store
 from tests.support.postgres_node import PostgresNode
 from tests.support.rabbit_node import Node
@@ -60,10 +62,22 @@ class Servers:
             self._running[store] = makers[store](self._folder / store.value.lower())
         return self._running[store]
 
+    def fresh_url(self, store: Store, folder: Path) -> str:
+        """Return the URL for dibs of an empty place to keep jobs. SQLite's file must not be in `folder` yet."""
+        place = self.get(store).fresh(folder)
+        return f"sqlite:///{place}" if store == Store.SQLITE else place
+
     def close(self) -> None:
         """End all of them."""
         for server in self._running.values():
             server.close()
+
+
+def database_bytes(url: str) -> int:
+    """Return the size of a PostgreSQL database."""
+    with psycopg.connect(url) as connection:
+        ((size,),) = connection.execute("SELECT pg_database_size(current_database())").fetchall()
+    return int(size)
 
 
 class Files:

@@ -13,12 +13,10 @@ from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
-import psycopg
-
 from bench import venvs
 from bench.features.limits import SMALL_LEDGER, disk_bytes
 from bench.features.workers import dibs_worker, running
-from bench.servers import Servers
+from bench.servers import Servers, database_bytes
 from bench.system import Store
 from dibs import Dibs, Job
 
@@ -91,8 +89,7 @@ def measure_speed(store: Store, scale: int) -> None:
 
 
 def measure(store: Store, servers: Servers, folder: Path, options: argparse.Namespace) -> None:
-    place = servers.get(store).fresh(folder)
-    app.use(f"sqlite:///{place}" if store == Store.SQLITE else place + SMALL_LEDGER * (store == Store.RABBITMQ))
+    app.use(servers.fresh_url(store, folder) + SMALL_LEDGER * (store == Store.RABBITMQ))
     scale = 10 if options.quick else 1
     with dibs_worker("bench.features.flows:app", app.url) as worker:
         if not options.growth:
@@ -108,9 +105,7 @@ def measure(store: Store, servers: Servers, folder: Path, options: argparse.Name
 
 def storage_bytes(store: Store, folder: Path) -> int:
     if store == Store.POSTGRESQL:
-        with psycopg.connect(app.url) as connection:
-            ((size,),) = connection.execute("SELECT pg_database_size(current_database())").fetchall()
-        return int(size)
+        return database_bytes(app.url)
     return disk_bytes(folder / "rabbitmq") if store == Store.RABBITMQ else (folder / "bench.db").stat().st_size
 
 

@@ -60,13 +60,11 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, closing(Servers(Path(folder))) as servers:
         os.environ["XDG_CACHE_HOME"] = folder
         for store, count in JOBS.items():
-            server = servers.get(store)
             rates: dict[str, list[float]] = {variant: [] for variant in ("plain", *TARGETS)}
             for variant in [*rates] * (1 if is_quick else 3):
-                place = server.fresh(Path(tempfile.mkdtemp(dir=folder)))
-                url = f"sqlite:///{place}" if store == Store.SQLITE else place
+                url = servers.fresh_url(store, Path(tempfile.mkdtemp(dir=folder)))
                 rates[variant].append(measure(variant, url, count // 10 if is_quick else count))
-                server.release(place)
+                servers.get(store).release(url)
             plain = statistics.median(rates["plain"])
             print(f"{store.value}, plain: {plain:,.0f} jobs/s")
             for variant, target in TARGETS.items():

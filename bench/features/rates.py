@@ -15,8 +15,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-import psycopg
-
 from bench.features.limits import (
     BATCH,
     PATIENCE,
@@ -30,7 +28,7 @@ from bench.features.limits import (
     work,
 )
 from bench.features.workers import dibs_worker
-from bench.servers import Servers
+from bench.servers import Servers, database_bytes
 from bench.system import Store
 from dibs import Limit, Unique
 from dibs.system.processes import resident_bytes
@@ -108,8 +106,7 @@ def measure_newcomer(store: Store, scale: int) -> None:
 
 
 def fresh_url(store: Store, servers: Servers, folder: Path) -> str:
-    place = servers.get(store).fresh(Path(tempfile.mkdtemp(dir=folder)))
-    return f"sqlite:///{place}" if store == Store.SQLITE else place
+    return servers.fresh_url(store, Path(tempfile.mkdtemp(dir=folder)))
 
 
 def measure_speed(store: Store, servers: Servers, folder: Path, scale: int) -> None:
@@ -121,12 +118,6 @@ def measure_speed(store: Store, servers: Servers, folder: Path, scale: int) -> N
     with dibs_worker(APP, app.url):
         measure_drain(store, scale)
         measure_newcomer(store, scale)
-
-
-def database_bytes() -> int:
-    with psycopg.connect(app.url) as connection:
-        ((size,),) = connection.execute("SELECT pg_database_size(current_database())").fetchall()
-    return int(size)
 
 
 def measure_keys(store: Store, servers: Servers, folder: Path, scale: int) -> None:
@@ -142,7 +133,7 @@ def measure_keys(store: Store, servers: Servers, folder: Path, scale: int) -> No
         else:
             app.use(fresh_url(store, servers, data))
         if store == Store.POSTGRESQL:
-            gauges["storage"] = database_bytes
+            gauges["storage"] = lambda: database_bytes(app.url)
         stack.enter_context(closing(app))
         gauges["worker's memory"] = stack.enter_context(dibs_worker(APP, app.url)).memory_bytes
         measure_growth(store, 1_000_000 // scale**2, gauges, "paced", "ordered")
