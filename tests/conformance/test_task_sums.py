@@ -53,12 +53,12 @@ def test_tasks_are_ranked_by_run_time_and_compared_with_the_period_before(world)
 
     assert (found.before, found.start, found.end) == (start - HOUR, start, start + HOUR)
     assert [(each.task, each.runs, each.failed, each.ran, each.share, each.change) for each in found.tasks] == [
-        ("report", 1, 0, 18_000, 0.75, None),
-        ("mail", 20, 2, 6000, 0.25, 1.0),
+        ("report", 1, 0, 18.0, 0.75, None),
+        ("mail", 20, 2, 6.0, 0.25, 1.0),
         ("gone", 0, 0, 0, 0.0, -1.0),
     ]
     mail = found.tasks[1]
-    assert (mail.median, mail.p95, mail.before.p95) == (100, pytest.approx(2000, rel=0.07), 3000)
+    assert (mail.median, mail.p95, mail.before.p95) == (0.1, pytest.approx(2.0, rel=0.07), 3.0)
     with pytest.raises(BadOption, match="later than"):
         report_tasks(broker.ledger, 60, 120)
 

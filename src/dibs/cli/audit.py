@@ -37,7 +37,7 @@ examples:
   dibs audit --from 02:00 --to 03:00
 
 JSON output:
-  from, to             the range, with the offset of your time zone
+  from, to             the range, in UTC
   has_more             true if --limit left records out
   records              an array:
     at                 the time, in UTC
@@ -76,7 +76,7 @@ def run(options: argparse.Namespace) -> int:
         )
     records, has_more = found[: options.limit], len(found) > options.limit
     if options.json:
-        times = {"from": iso(asked.start, None), "to": iso(asked.end, None)}
+        times = {"from": iso(asked.start, dt.UTC), "to": iso(asked.end, dt.UTC)}
         print_json(times | {"has_more": has_more, "records": [_as_json(record) for record in records]})
         return 0
     print(f"Actions {asked.describe()}")
@@ -97,7 +97,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _as_json(record: AuditRecord) -> dict[str, Any]:
-    fields = {name: getattr(record, name) for name in record.__struct_fields__ if name != "id"}
+    fields = {name: getattr(record, name) for name in record.__struct_fields__ if name != "_id"}
     return fields | {"at": iso(record.at, dt.UTC)}
 
 

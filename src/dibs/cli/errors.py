@@ -192,7 +192,7 @@ def _as_json(report: ErrorReport) -> dict[str, Any]:
             | {"began_with_release": group.began_with_release}
             for group in report.groups
         ],
-        "step": report.step // 1000,
+        "step": report.step,
         "left_out": report.left_out,
         "ungrouped": report.ungrouped,
         "other_letters": report.other_letters,

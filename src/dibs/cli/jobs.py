@@ -171,7 +171,7 @@ def _print(page: Page, options: argparse.Namespace, asked: Range | None) -> None
     if page.no_workers is not None:
         print(f"dibs: {page.no_workers} Running jobs are shown as ready.", file=sys.stderr)
     if options.json:
-        times = {} if asked is None else {"from": iso(asked.start or None, None), "to": iso(asked.end, None)}
+        times = {} if asked is None else {"from": iso(asked.start or None, dt.UTC), "to": iso(asked.end, dt.UTC)}
         jobs = [job_format.as_json(info) for info in page.jobs]
         print_json({"jobs": jobs, "next": page.next, "is_cut": page.is_cut, **times})
         return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import datetime as dt
 import sys
 from typing import TYPE_CHECKING
 
@@ -22,7 +23,7 @@ running. Variables are never shown, and a private job shows no stack.
 The exit code is 1 if there is no stack. The message says why.
 """
 _EPILOG = """\
-JSON output:
+JSON output (times are in UTC):
   id, task, worker  the job, and host:pid of its worker
   started, at       when the run began, and when the stack was taken
   frames            outermost first: file, line, function and code of each
@@ -51,7 +52,7 @@ def run(options: argparse.Namespace) -> int:
         stack = app.control.stack(options.id)
     next_step = command("cancel" if stack.frames else "job", stack.id, app=options.app, url=options.url)
     if options.json:
-        print_json(msgspec.to_builtins(stack) | {"started": iso(stack.started, None), "at": iso(stack.at, None)})
+        print_json(msgspec.to_builtins(stack) | {"started": iso(stack.started, dt.UTC), "at": iso(stack.at, dt.UTC)})
     elif stack.frames:
         print(visible(f"{_page(stack)}\n\nTo stop the job, run: {next_step}"))
     else:

@@ -27,7 +27,7 @@ examples:
   dibs tasks
   dibs tasks --from 02:00 --to 03:00
 
-JSON output (times are in UTC, durations are milliseconds):
+JSON output (times are in UTC, durations are seconds):
   from, to              the range after rounding
   before                the start of the period before; null if it is too old
   tasks                 task, runs, failed, ran, share, median, p95 of each
@@ -99,13 +99,17 @@ def _row(stats: TaskStats, report: TaskReport) -> dict[str, Any]:
         "task": stats.task,
         "runs": stats.runs,
         "failed": stats.failed,
-        "time": span(stats.ran),
+        "time": _span(stats.ran),
         "share": f"{stats.share:.0%}",
         "change": "new" if is_new else None if stats.change is None else f"{round(stats.change * 100):+}%",
-        "median": span(stats.median),
-        "p95": span(stats.p95),
-        "p95 before": None if stats.before is None else span(stats.before.p95),
+        "median": _span(stats.median),
+        "p95": _span(stats.p95),
+        "p95 before": None if stats.before is None else _span(stats.before.p95),
     }
+
+
+def _span(seconds: float | None) -> str:
+    return span(None if seconds is None else round(seconds * 1000))
 
 
 def _remarks(report: TaskReport, options: argparse.Namespace) -> Iterator[str]:

@@ -160,7 +160,7 @@ def _make(actor: _Actor, action: str, targets: Iterable[str], count: int | None,
         is_verified=is_remote and bool(user),
         source=actor.source,
         origin=_storable(origin) if origin else None,
-        id=f"{time.time_ns():016x}{os.urandom(4).hex()}",  # orders the records of one ms
+        _id=f"{time.time_ns():016x}{os.urandom(4).hex()}",
     )
 
 

@@ -29,7 +29,7 @@ def find_errors(
     error, most = check_group(error), sys.maxsize if limit is None else check_limit(limit)
     window = periods.window(start, end, now)
     if ledger is None:
-        return ErrorReport(groups=[], start=window.start, end=window.end, step=window.step(now))
+        return ErrorReport(groups=[], start=window.start, end=window.end, step=window.step(now) / 1000)
     report = ledger.errors(window, task=task, error=error, limit=most)
     releases = ledger.releases() if report.groups else []
     groups = [

@@ -56,13 +56,17 @@ def _describe(tasks: Mapping[str, TaskSums]) -> dict[str, TaskStats]:
             task=task,
             runs=sums.runs,
             failed=sums.failed,
-            ran=sums.ran,
+            ran=sums.ran / 1000,
             share=sums.ran / total,
-            median=sums.percentile(50),
-            p95=sums.percentile(95),
+            median=_seconds(sums.percentile(50)),
+            p95=_seconds(sums.percentile(95)),
         )
         for task, sums in tasks.items()
     }
+
+
+def _seconds(ms: int | None) -> float | None:
+    return None if ms is None else ms / 1000
 
 
 def _compare(stats: TaskStats, before: TaskStats | None, scale: float) -> TaskStats:

@@ -68,6 +68,10 @@ def change(fraction: float) -> str:
     return f"{'+' if points > 0 else '−' if points else ''}{abs(points)}\u202f%"
 
 
+def _duration_of_seconds(seconds: float | None) -> str:
+    return duration(None if seconds is None else seconds * 1000)
+
+
 def duration(ms: float | None) -> str:
     """Return a length of time in two figures or so: "12 ms", "3.4 s", "2 min 5 s", "3 h 20 min", "4 d 2 h"."""
     if ms is None:
@@ -189,6 +193,7 @@ FILTERS: dict[str, Any] = {
     "amount": amount,
     "rate": format_rate,
     "duration": duration,
+    "seconds": _duration_of_seconds,
     "clock": clock,
     "minute": minute,
     "moment": moment,

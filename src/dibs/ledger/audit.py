@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
+
 import msgspec
+
+from dibs.model.message import to_datetime
 
 #: Ms for which a record is kept, and the most records of a namespace.
 KEEP, MOST_RECORDS = 30 * 86_400_000, 50_000
@@ -33,7 +37,13 @@ class AuditRecord(msgspec.Struct, frozen=True, kw_only=True):
     origin: str | None = None
     #: Set only for a command without an app, which shows the records of every namespace in a database.
     namespace: str = ""
-    id: str = ""
+    #: Unique. It orders the records of one ms.
+    _id: str = msgspec.field(default="", name="id")
+
+    @property
+    def acted_at(self) -> dt.datetime:
+        """`at` as an aware datetime."""
+        return to_datetime(self.at)
 
 
 def describe_action(record: AuditRecord) -> str:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
+
 import msgspec
+
+from dibs.model.message import to_datetime
 
 #: A group began with a release if it was first seen at most this many ms after it.
 _WITH_RELEASE = 10 * 60_000
@@ -11,7 +15,8 @@ _WITH_RELEASE = 10 * 60_000
 class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
     """The failures of one task with the same exception class at the same line of the application.
 
-    Failures without a traceback, and those of private jobs, are grouped by task and reason.
+    Failures without a traceback, and those of private jobs, are grouped by task and reason. Integer times are ms
+    since 1970.
     """
 
     #: The value for the filter `error=`. It is the same on every machine and broker.
@@ -46,24 +51,54 @@ class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
     released: int | None = None
 
     @property
+    def first_at(self) -> dt.datetime:
+        """`first` as an aware datetime."""
+        return to_datetime(self.first)
+
+    @property
+    def last_at(self) -> dt.datetime:
+        """`last` as an aware datetime."""
+        return to_datetime(self.last)
+
+    @property
+    def began_at(self) -> dt.datetime:
+        """`began` as an aware datetime."""
+        return to_datetime(self.began)
+
+    @property
+    def released_at(self) -> dt.datetime | None:
+        """`released` as an aware datetime."""
+        return to_datetime(self.released)
+
+    @property
     def began_with_release(self) -> bool:
         """Whether the first failure came within ten minutes after `release`."""
         return self.released is not None and self.began - self.released <= _WITH_RELEASE
 
 
 class ErrorReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of `Control.errors`."""
+    """The result of `app.control.errors`. Integer times are ms since 1970."""
 
     #: The group with the most failures comes first.
     groups: list[ErrorGroup]
     #: The range that was read: the requested one, widened to whole minutes or hours.
     start: int
     end: int
-    #: The ms that each number of `ErrorGroup.counts` covers.
-    step: int
+    #: The seconds that each number of `ErrorGroup.counts` covers.
+    step: float
     #: The number of groups beyond the limit.
     left_out: int = 0
     #: The failures that were counted without a group, because there were too many groups.
     ungrouped: int = 0
     #: The dead letters whose groups have no failure in the range.
     other_letters: int = 0
+
+    @property
+    def start_at(self) -> dt.datetime:
+        """`start` as an aware datetime."""
+        return to_datetime(self.start)
+
+    @property
+    def end_at(self) -> dt.datetime:
+        """`end` as an aware datetime."""
+        return to_datetime(self.end)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import datetime as dt
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 
 import msgspec
 
 from dibs.ledger.statistics import MINUTE
+from dibs.model.message import to_datetime
 
 #: A return to an earlier release that lasts less than this is an old worker's restart during a deployment.
 _SHORTEST_RETURN = 5 * MINUTE
@@ -22,6 +24,11 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     at: int
     #: The release has run before, as after a rollback.
     is_return: bool = False
+
+    @property
+    def started_at(self) -> dt.datetime:
+        """`at` as an aware datetime."""
+        return to_datetime(self.at)
 
 
 def changes(starts: Iterable[tuple[int, str]]) -> list[Release]:

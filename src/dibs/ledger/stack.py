@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import datetime as dt
+
 import msgspec
+
+from dibs.model.message import to_datetime
 
 
 class StackFrame(msgspec.Struct, frozen=True):
@@ -30,6 +34,16 @@ class JobStack(msgspec.Struct, frozen=True, kw_only=True):
     frames: list[StackFrame] = []
     #: Why there is no stack, or what is special about it. Otherwise "".
     note: str = ""
+
+    @property
+    def started_at(self) -> dt.datetime | None:
+        """`started` as an aware datetime."""
+        return to_datetime(self.started)
+
+    @property
+    def taken_at(self) -> dt.datetime | None:
+        """`at` as an aware datetime."""
+        return to_datetime(self.at)
 
 
 def format_stack(frames: list[StackFrame]) -> str:

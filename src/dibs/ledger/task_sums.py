@@ -1,12 +1,14 @@
-"""The sums of each task's runs. They can be added up, also their histograms. Times and durations are ms."""
+"""The sums of each task's runs. They can be added up, also their histograms. They count in ms."""
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 
 import msgspec
 
 from dibs.ledger.releases import Release
+from dibs.model.message import to_datetime
 
 #: Stands for the jobs without a task's name, and for the tasks that exceed the limit of a period.
 OTHER = "(other)"
@@ -15,7 +17,7 @@ _BITS = 4
 
 
 class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
-    """The runs of one task in a range of time. Durations are ms."""
+    """The runs of one task in a range of time. Durations are seconds."""
 
     task: str
     #: The runs that ended in the range.
@@ -23,11 +25,11 @@ class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
     #: Those among them that ended in a retry or a dead letter.
     failed: int
     #: The run time within the range, and its fraction of all tasks' run time.
-    ran: int
+    ran: float
     share: float
     #: The median and the 95th percentile of the runs' durations, within 7 %. None without a run.
-    median: int | None
-    p95: int | None
+    median: float | None
+    p95: float | None
     #: The same for the period before. None if the task did not run then.
     before: TaskStats | None = None
     #: The change of `ran` against the period before: 0.5 is 50 % more. None if `before` has no run time.
@@ -35,7 +37,7 @@ class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of `app.control.tasks`. Times are ms since 1970."""
+    """The result of `app.control.tasks`. Integer times are ms since 1970."""
 
     #: The range, rounded outwards to the stored periods. `end` is exclusive.
     start: int
@@ -48,6 +50,21 @@ class TaskReport(msgspec.Struct, frozen=True, kw_only=True):
     releases: list[Release]
     #: The runs in the range that `tasks` lacks, because their worker was too old or was killed.
     missing: int = 0
+
+    @property
+    def start_at(self) -> dt.datetime:
+        """`start` as an aware datetime."""
+        return to_datetime(self.start)
+
+    @property
+    def end_at(self) -> dt.datetime:
+        """`end` as an aware datetime."""
+        return to_datetime(self.end)
+
+    @property
+    def before_at(self) -> dt.datetime | None:
+        """`before` as an aware datetime."""
+        return to_datetime(self.before)
 
 
 class TaskSums(msgspec.Struct, array_like=True, gc=False):

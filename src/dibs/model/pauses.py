@@ -20,7 +20,7 @@ class PausedTask(msgspec.Struct, frozen=True, kw_only=True):
     until: int | None = None
 
     @property
-    def since_at(self) -> dt.datetime | None:
+    def since_at(self) -> dt.datetime:
         """`since` as an aware datetime."""
         return to_datetime(self.since)
 

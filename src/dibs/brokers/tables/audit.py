@@ -37,7 +37,11 @@ _DECODER = msgspec.json.Decoder(AuditRecord)
 
 def store(connection: Connection, records: Iterable[AuditRecord], *, prefix: str = "") -> None:
     """Store records, and delete those that are too old or too many. `prefix`: the namespace with its dot, or ""."""
-    rows = [(prefix, each.at, each.id, msgspec.json.encode(each).decode()) for each in records if 0 < each.at < _END]
+    rows = [
+        (prefix, each.at, each._id, msgspec.json.encode(each).decode())  # noqa: SLF001 -- hidden only from users
+        for each in records
+        if 0 < each.at < _END
+    ]
     connection.executemany(_INSERT, rows)
     connection.execute(_PRUNE_OLD, (prefix, now_ms() - KEEP))
     connection.execute(_PRUNE_SURPLUS, {"namespace": prefix, "most": MOST_RECORDS})

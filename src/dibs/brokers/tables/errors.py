@@ -93,7 +93,7 @@ def report(
         groups=[_to_group(described[group], totals[group], kept[group], series[group]) for group in shown],
         start=window.start,
         end=window.end,
-        step=step,
+        step=step / 1000,
         left_out=len(matching) - len(shown),
         ungrouped=ungrouped,
         other_letters=other_letters,

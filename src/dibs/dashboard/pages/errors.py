@@ -44,7 +44,7 @@ def look(source: DataSource, query: ErrorsQuery) -> Shown:
             since=asked.since, until=asked.until, task=filters.task, error=query.error, limit=query.rows
         ),
     )
-    axis = Axis.of(Window(report.start, report.end), report.step, now)
+    axis = Axis.of(Window(report.start, report.end), round(report.step * 1000), now)
     releases = marks(source.releases(), axis.starts.start, axis.end)
     return shown | {
         "report": report,
