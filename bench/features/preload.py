@@ -46,10 +46,10 @@ def drained(contender: Contender, servers: Servers, *options: str) -> Iterator[t
     packages = ("celery", "redis", "packaging", "django", "pandas", "msgspec")
     python = str(venvs.interpreter(packages, Path(".bench", "venvs").absolute()))
     with tempfile.TemporaryDirectory() as folder:
-        place, record = servers.get(contender.store).fresh(Path(folder)), Path(folder, "record")
+        url, record = servers.fresh_url(contender.store, Path(folder)), Path(folder, "record")
         record.touch()
         environment = {
-            "BENCH_URL": f"sqlite:///{place}" if contender.store == Store.SQLITE else place,
+            "BENCH_URL": url,
             "BENCH_RECORD": str(record),
             "PYTHONPATH": str(Path("src").absolute()),
         }
