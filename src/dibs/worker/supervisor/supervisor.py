@@ -49,6 +49,7 @@ from dibs.worker.supervisor.report import ids
 from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executors
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
+from dibs.worker.supervisor.slow_starts import SlowStarts
 from dibs.worker.supervisor.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.stacks import StackTaker
 from dibs.worker.supervisor.template import Template
@@ -89,7 +90,8 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
         self._slots = Slots(options.slots, options.executors)
         self._client = BrokerClient(self._selector)
-        self._template = Template(self._selector, self._on_frame) if options.preloads else None
+        self._starts = SlowStarts()
+        self._template = Template(self._selector, self._on_frame, self._starts) if options.preloads else None
         self._watchdog = Watchdog()
         self._canceller = Canceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
@@ -192,7 +194,7 @@ class Supervisor:
         """Return how long this turn may wait for events."""
         now = time.monotonic()
         children = self._slots.children
-        waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left]
+        waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now)]
         waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now), self._stacks.timeout(now)]
         waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
         if self._health is not None:
@@ -280,6 +282,7 @@ class Supervisor:
 
     def _on_ready(self, child: Child, ready: Ready) -> None:
         self._failed_starts = 0
+        self._starts.end(child.pid)
         child.mark_ready()  # even if connecting fails, its stop hooks must run
         if not self._client.is_connected and self._failure is None:
             try:
@@ -428,6 +431,7 @@ class Supervisor:
     def _add(self, child: Child) -> None:
         child.set_quarantine(is_on=self._slots.lacks_quarantine)
         self._slots.children.append(child)
+        self._starts.begin("executor", child.pid)
         self._selector.register(child, selectors.EVENT_READ, child)
 
     def _flush(self, child: Child) -> None:
@@ -456,6 +460,7 @@ class Supervisor:
         if child in self._selector.get_map():
             self._selector.unregister(child)
         self._leaving.pop(child, None)
+        self._starts.end(child.pid)
         self._recall(child)  # jobs that it never started are not to blame
         child.close()
         held = list(child.running.values())
@@ -514,6 +519,7 @@ class Supervisor:
             self._watchdog.condemn(child, now)
         self._canceller.wake(now)
         self._stacks.look(now)
+        self._starts.warn(now)
         if self._activity is not None:
             self._activity.tick(now)
         for child, deadline in self._leaving.items():

@@ -15,6 +15,7 @@ import msgspec
 from dibs.system.forking import PID, adopt_orphans
 from dibs.worker.frames import Frame, Setup
 from dibs.worker.supervisor.child import Channels, Child, ExecutorExit
+from dibs.worker.supervisor.slow_starts import SlowStarts
 
 log = logging.getLogger("dibs.worker")
 
@@ -22,9 +23,12 @@ log = logging.getLogger("dibs.worker")
 class Template:
     """Asks for one executor at a time. It registers its sockets in the selector, with itself as their data."""
 
-    def __init__(self, selector: selectors.BaseSelector, on_frame: Callable[[Child, Frame], None]) -> None:
+    def __init__(
+        self, selector: selectors.BaseSelector, on_frame: Callable[[Child, Frame], None], starts: SlowStarts
+    ) -> None:
         self._selector = selector
         self._on_frame = on_frame
+        self._starts = starts
         self._process: Child | None = None
         #: The channels and the first frame of the executor that was requested.
         self._request: tuple[Channels, Setup] | None = None
@@ -53,6 +57,7 @@ class Template:
             raise
         channels.theirs.close()
         self._request = channels, setup
+        self._starts.begin("template", self._process.pid)
         self._selector.register(channels.socket, selectors.EVENT_READ, self)
 
     def receive(self, max_jobs: int | None) -> Child | None:
@@ -72,6 +77,8 @@ class Template:
         except ConnectionError:
             answer = b""
         self._request = None
+        if self._process is not None:
+            self._starts.end(self._process.pid)
         self._selector.unregister(channels.socket)
         if len(answer) < PID.size:
             channels.close()
@@ -103,6 +110,7 @@ class Template:
             self._selector.unregister(process)
         process.close()
         self._process = None
+        self._starts.end(process.pid)
         if process.is_refused:
             return None
         log.warning("template died; the next executor needs a new import pid=%d cause=%s", process.pid, death)
