@@ -290,10 +290,11 @@ def _letters(count: int) -> str:
 def _all_fitting(verb: str) -> Callable[[DataSource, Form], Confirmation]:
     def ask(source: DataSource, form: Form) -> Confirmation:
         asked = now_ms()
-        letters = _fitting(source, form, asked)
-        count = sum(map(len, letters.values()))
+        filters = _filters(source, form, asked)
+        counts = {queue: source.count_dead_before(queue, filters, asked) for queue in _queues(source, form)}
+        count, queues = sum(counts.values()), [queue for queue in counts if counts[queue]]
         text = f"{verb} {_letters(count)} {_describe_filters(source, form)}?"
-        return Confirmation(text, {"asked": asked, "count": count}, source.describe_namespaces(letters))
+        return Confirmation(text, {"asked": asked, "count": count}, source.describe_namespaces(queues))
 
     return ask
 

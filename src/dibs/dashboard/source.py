@@ -211,6 +211,8 @@ class DataSource:
 
     def forecasts(self, board: StatusSnapshot) -> dict[str, Forecast]:
         """Return the forecast of each queue."""
+        if self._catching_up.locked():  # the page of queues must work while the ledger is read
+            board = msgspec.structs.replace(board, no_ledger=self.why_late(0))
         if board.no_ledger or not any(queue.ready and queue.consumers for queue in board.queues):
             return forecast_queues(self.broker, board)
         states = tuple((queue.name, not queue.ready, queue.is_paused, not queue.consumers) for queue in board.queues)
@@ -301,6 +303,13 @@ class DataSource:
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:
         """Cancel jobs."""
         return audit.cancel(self.broker, ids)
+
+    def count_dead_before(self, queue: str, filters: DeadFilters, time: int) -> int:
+        """Return the length of `dead_before`, without reading the letters if the ledger can count them."""
+        if "tags" in filters or not self.broker.capabilities.is_ledger_exact:
+            return len(self.dead_before(queue, filters, time))
+        selection = msgspec.structs.replace(select_dead((), filters), died_before=time)
+        return sum(group.count for group in self.ledger.letter_groups(queue, selection))
 
     def dead_before(self, queue: str, filters: DeadFilters, time: int) -> frozenset[str]:
         """Return the ids of the matching dead letters that died before `time` (ms since 1970) or have no time.
