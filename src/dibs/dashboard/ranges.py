@@ -43,6 +43,6 @@ class RangeQuery(Query, frozen=True, forbid_unknown_fields=True, omit_defaults=T
         given = msgspec.to_builtins(self)
         return {name: value for name, value in given.items() if name not in {"from", "to", "after", "page"}}
 
-    def carry(self, **fields: str | None) -> str:
-        """Return the query for a link to another page with the same range."""
-        return RangeQuery(self.start, self.end).but(**fields)
+    def carry(self, default: str | None, *, task: str | None) -> str:
+        """Return the query for a link to a task on another page, with this range. `default` stands for no range."""
+        return RangeQuery(self.start or (None if self.end else default), self.end).but(task=task)
