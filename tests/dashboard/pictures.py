@@ -8,6 +8,7 @@ import random
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 from playwright.sync_api import sync_playwright
@@ -20,9 +21,13 @@ from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
+from dibs.ledger.error_report import ErrorGroup, ErrorReport
+from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Progress, RunInfo
+from dibs.ledger.releases import Release
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
+from dibs.model.error_groups import kind_of, message_of
 from dibs.model.message import now_ms
 from tests.dashboard.conftest import FLAGS
 from tests.dashboard.looking import Mode, eye
@@ -40,6 +45,10 @@ Traceback (most recent call last):
   File "/srv/shop/.venv/lib/python3.12/site-packages/httpx/_client.py", line 1144, in post
     return self.request("POST", url, content=content)
 httpx.ConnectTimeout: timed out after 10.0 s: https://hooks.example.com/orders"""
+_BUGS = (
+    ("KeyError: 'vat_id'", "tax_line", "return VAT_LINE.format(account['vat_id'])"),
+    ("TypeError: unsupported operand type(s) for -: 'int' and 'NoneType'", "total", "return cents - order.discount"),
+)
 _DEAD = "01993f2c-7a10-7c3e-9d52-aa61f2c0e9b1"
 
 
@@ -104,6 +113,56 @@ class Shop(DataSource):
                     )
                 )
         return [minute for minute in made if minute.start >= since - MINUTE]
+
+    def releases(self):
+        """Return the release with which the slow quarter began."""
+        return [Release(name="1.5.0", at=self._now - 26 * MINUTE)]
+
+    def forecasts(self, board):
+        """Return a forecast for each queue."""
+        texts = (("shrinks", "empty in 12 s"), ("steady", "neither grows nor shrinks"))
+        texts += (("paused", "waits until it is resumed"), ("empty", ""))
+        return {
+            queue.name: Forecast(queue=queue.name, trend=trend, text=text)
+            for queue, (trend, text) in zip(board.queues, texts, strict=True)
+        }
+
+    @property
+    def control(self):
+        """The calls that the pages make."""
+        return SimpleNamespace(errors=self._errors, paused_tasks=list, audit=lambda **_: [])
+
+    def _errors(self, **_):
+        """Return an outage of a provider, and two bugs of the release."""
+        (release,) = self.releases()
+        end, chance = self._now - self._now % MINUTE + MINUTE, random.Random(5)
+        start, groups = end - 60 * MINUTE, []
+        trace = 'Traceback (most recent call last):\n  File "/srv/shop/invoices.py", line 9, in {1}\n    {2}\n{0}'
+        bugs = [("shop.send_invoice", trace.format(*bug), range(33, 60)) for bug in _BUGS]
+        for (task, error, minutes), most in zip(
+            [("hooks.deliver", _ERROR, range(8, 22)), *bugs], (26, 9, 4), strict=True
+        ):
+            counts = [chance.randint(most // 2, most) * (place in minutes) for place in range(60)]
+            is_bug = minutes.stop == 60
+            first = release.at + 2000 if is_bug else start + minutes.start * MINUTE + 14_000
+            dead = sum(counts) if is_bug else 41
+            groups.append(
+                ErrorGroup(
+                    **kind_of(task, "failed", error)._asdict(),
+                    message=message_of(error),
+                    job=f"{_DEAD[:-4]}{chance.getrandbits(16):04x}",
+                    dead=dead,
+                    retried=sum(counts) - dead,
+                    counts=counts,
+                    letters=dead,
+                    first=first,
+                    began=first,
+                    last=min(start + minutes.stop * MINUTE, self._now) - most * 1000,
+                    release=release.name if is_bug else None,
+                    released=release.at if is_bug else None,
+                )
+            )
+        return ErrorReport(groups=groups, start=start, end=end, step=60.0)
 
     def runs(self, since: int, *, limit: int) -> PastRuns:
         """Return what the workers ran."""
@@ -244,8 +303,9 @@ def main() -> None:
     """Make them."""
     site = Site(Shop(), Access(), is_read_only=False, is_local=True, cookies=Cookies(), target=Target())
     pictures: tuple[tuple[str, Mode, str, int], ...] = (
-        ("dashboard", "light", "/", 1010),
-        ("dashboard-dark", "dark", "/", 1010),
+        ("dashboard", "light", "/", 1052),
+        ("dashboard-dark", "dark", "/", 1052),
+        ("dashboard-errors", "light", "/errors?from=1h", 990),
         ("dashboard-job", "light", f"/job?id={_DEAD}", 1060),
         ("dashboard-phone", "phone", "/", 1180),
     )
