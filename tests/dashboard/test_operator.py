@@ -112,14 +112,16 @@ def test_the_retries_of_one_group_start_now(scene):
 
 
 def test_a_task_is_paused_for_a_time_and_each_page_says_so(scene):
-    job = scene.send("mail", "shop.welcome")
+    job = scene.retried("mail", "shop.welcome")
 
     with visiting(scene) as client:
         press(client, "pause-task shop.welcome", number="120")
         (pause,) = scene.app.control.paused_tasks()
         pages = [client.get(path).text for path in ("/", "/queues", "/tasks", f"/job?id={job}")]
+        listed = text_of(client.get("/jobs"))
         client.post("/act", data={"token": token_of(pages[0]), "do": "resume-task shop.welcome"})
 
+    assert "task paused" in listed
     assert pause.until - pause.since == 2 * HOUR
     assert all('value="resume-task shop.welcome"' in page for page in pages)
     assert scene.app.control.paused_tasks() == []

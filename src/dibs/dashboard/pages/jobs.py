@@ -59,6 +59,7 @@ def look(source: DataSource, query: JobsQuery) -> Shown:
         "now": now,
         "statuses": STATUSES,
         "period": asked,
+        "paused": source.paused_tasks(),
         "can_retry": source.broker.capabilities.counts_held,
         "tasks": source.tasks(),
         "similar": _similar(query.missing, source.all_tasks()) if query.missing else [],
