@@ -27,27 +27,33 @@ class ErrorGroup(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     #: The exception's class, without its module.
     exception: str | None = None
-    #: The innermost frame of the application's code. `line` is its text.
+    #: The innermost frame of the application's code: its file.
     file: str | None = None
+    #: That frame's function.
     function: str | None = None
+    #: The text of that frame's line.
     line: str | None = None
-    #: A recent example: the start of its error (None for a private job), and its job's id.
+    #: The start of the error of a recent example. None for a private job.
     message: str | None = None
+    #: The id of that example's job.
     job: str
-    #: The jobs that died in the range, and the failed runs in it that were retried.
+    #: The jobs that died in the range.
     dead: int = 0
+    #: The failed runs in the range that were retried.
     retried: int = 0
     #: The sum of both for equal parts of the range, oldest first. See `ErrorReport.step`.
     counts: list[int] = []
     #: The dead letters that exist now, of any time.
     letters: int = 0
-    #: The first and the last failure in the range.
+    #: The first failure in the range.
     first: int
+    #: The last failure in the range.
     last: int
     #: The first known failure, which may be before the range.
     began: int
-    #: The newest `DIBS_RELEASE` at that time, and when a worker first reported it.
+    #: The newest `DIBS_RELEASE` at that time.
     release: str | None = None
+    #: When a worker first reported that release.
     released: int | None = None
 
     @property

@@ -17,8 +17,9 @@ class Forecast(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     #: Seconds until no job is ready. None unless the queue shrinks.
     empty_in: float | None = None
-    #: Jobs per second that are enqueued, and that end as done, dead or cancelled. None if they were not measured.
+    #: Jobs per second that are enqueued. None if they were not measured.
     arriving: float | None = None
+    #: Jobs per second that end as done, dead or cancelled. None if they were not measured.
     ending: float | None = None
     #: The additional slots that would stop the growth. None unless the queue grows and its workers are busy.
     more_slots: int | None = None

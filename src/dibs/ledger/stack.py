@@ -27,8 +27,9 @@ class JobStack(msgspec.Struct, frozen=True, kw_only=True):
     task: str | None = None
     #: `host:pid` of the worker.
     worker: str | None = None
-    #: When the run began, and when the stack was taken, in ms since 1970.
+    #: When the run began, in ms since 1970.
     started: int | None = None
+    #: When the stack was taken, in ms since 1970.
     at: int | None = None
     #: The outermost call first. Empty if there is no stack.
     frames: list[StackFrame] = []

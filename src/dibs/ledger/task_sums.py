@@ -24,11 +24,13 @@ class TaskStats(msgspec.Struct, frozen=True, kw_only=True):
     runs: int
     #: Those among them that ended in a retry or a dead letter.
     failed: int
-    #: The run time within the range, and its fraction of all tasks' run time.
+    #: The run time within the range.
     ran: float
+    #: `ran` as a fraction of all tasks' run time.
     share: float
-    #: The median and the 95th percentile of the runs' durations, within 7 %. None without a run.
+    #: The median of the runs' durations, within 7 %. None without a run.
     median: float | None
+    #: Their 95th percentile.
     p95: float | None
     #: The same for the period before. None if the task did not run then.
     before: TaskStats | None = None
