@@ -30,6 +30,7 @@ from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
 from dibs.django.transactions import AtomicBlocks
 from dibs.job import check_calls
+from dibs.model.names import family_of
 
 log = logging.getLogger("dibs.producer")
 
@@ -84,8 +85,12 @@ class DjangoApp(Dibs):
 
     def add_queues(self, names: Iterable[str]) -> None:
         """Declare queues for tasks, unless the project has declared them."""
-        for name in set(names) - self.queue_names - self._queues.families:
+        for name in set(names) - {queue.name for queue in self.declared()}:
             self.queue(name, type="quorum")
+
+    def accepts_queue(self, name: str) -> bool:
+        """Return whether the app names this queue, or has a family for it."""
+        return name in self.queue_names or family_of(name, {queue.name for queue in self.declared()}) is not None
 
     def find(self, name: str) -> AnyTask | None:
         """Import a task that is not in a `tasks` module."""

@@ -93,7 +93,7 @@ class DibsBackend(BaseTaskBackend):
         self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any], delay: dt.timedelta | None
     ) -> Prepared[Any]:
         adapted = self._app.adapt(task)
-        if not self.queues and not self._app._queues.accepts(task.queue_name):  # noqa: SLF001
+        if not self.queues and not self._app.accepts_queue(task.queue_name):
             self._app.add_queues([task.queue_name])
             worker = shell("dibs", "worker", f"--backend={self.alias}", f"--queue={task.queue_name}")
             log.warning("no task declares this queue; add it to QUEUES, or run: python manage.py %s", worker)

@@ -48,7 +48,7 @@ def _load(alias: str, queues: list[str]) -> Dibs:
     if app.config.problem is not None:
         raise AppNotFound(app.config.problem)
     if not app.config.queues:
-        app.add_queues(name for name in queues if not app._queues.accepts(name))  # noqa: SLF001
+        app.add_queues(name for name in queues if not app.accepts_queue(name))
     _import_views()
     app.on_start(_require_tasks)  # only a worker needs them; the other commands must work during an outage
     app.on_start(app.close_schedules)
