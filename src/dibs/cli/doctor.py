@@ -41,6 +41,7 @@ findings on every broker:
   unknown-task        no worker of the queue has the task of a waiting job
   stuck               a job has waited over a minute although a slot is free
   paused              jobs wait in a paused queue
+  task-paused         a task is paused
   dead-letters        there are dead letters
   dead-letters-grow   ten or more jobs died in the last hour, and over twice as
                       many as in the hour before
