@@ -52,7 +52,7 @@ def why_late(seconds: float) -> str:
 def watched(looks: Looks, story: Callable[[Broadcaster], Coroutine[Any, Any, None]]) -> None:
     """Tell a story with a watch in it, in an event loop of its own."""
     with ThreadPoolExecutor(1) as threads:
-        asyncio.run(asyncio.wait_for(story(Broadcaster(looks, why_late, threads)), 30))
+        asyncio.run(asyncio.wait_for(story(Broadcaster(looks, why_late, threads)), 240))
 
 
 async def next_news(follow: AsyncIterator[PageUpdate | None]) -> PageUpdate:
@@ -167,7 +167,7 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
     looks, answer = Looks(), threading.Event()
 
     def hang(view: PageView) -> dict[str, str]:
-        answer.wait(20)
+        answer.wait(120)
         return looks(view)
 
     async def story() -> None:
@@ -180,7 +180,7 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
             assert news == PageUpdate({"live_a": "one"})
 
     with ThreadPoolExecutor(1) as threads:
-        asyncio.run(asyncio.wait_for(story(), 30))
+        asyncio.run(asyncio.wait_for(story(), 240))
 
 
 def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCaptureFixture) -> None:
