@@ -63,5 +63,5 @@ def test_jobs_are_listed_by_range_and_the_next_page_keeps_it(shell):
 
 def test_an_ambiguous_range_is_refused(shell):
     assert "2026-03-04 or 2026-04-03" in shell.refused("jobs", "--from", "03/04/2026")
-    assert "cannot be combined" in shell.refused("jobs", "--to", "02:00", "--since", "1h")
+    assert "cannot be combined" in shell.refused("jobs", "--to", "now", "--since", "1h")
     assert "cannot be combined" in shell.refused("jobs", "--to", "02:00", "--follow")
