@@ -83,8 +83,10 @@ def test_the_columns_of_a_chart_add_up_and_a_long_run_is_divided_among_them(worl
 
 def test_a_release_is_marked_when_it_changes_and_after_a_rollback(world):
     broker, now = world.open(), now_ms()
-    starts = [("1.0", 9), ("1.0", 8), ("1.1", 7), (None, 6), ("<b>2</b>", 3), ("1.1", 1)]
+    starts = [("1.0", 9), ("1.0", 8), ("1.1", 7), (None, 6), ("<b>2</b>", 3)]
     consumers = [start_worker(broker, release, now - hours * HOUR) for release, hours in starts]
+    until(lambda: len(broker.ledger.releases()) == 3)  # a rollback is a change only if "2" is stored before it
+    consumers.append(start_worker(broker, "1.1", now - HOUR))
     until(lambda: len(broker.ledger.releases()) == 4)
 
     found = report_tasks(broker.ledger, 4 * 3600, None).releases
