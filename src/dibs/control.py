@@ -8,6 +8,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 
+import msgspec
+
 from dibs.brokers.contract import Broker, Queue, QueueInfo, known_queues
 from dibs.client.connection import LazyBroker
 from dibs.client.search import DeadFilters, Moment, check_limit, check_text, select_dead
@@ -80,7 +82,8 @@ class Control:
 
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name."""
-        return [] if self._is_empty() else self._app.broker.ledger.workers()
+        workers = [] if self._is_empty() else self._app.broker.ledger.workers()
+        return [msgspec.structs.replace(worker, _stacks=msgspec.UNSET) for worker in workers]
 
     def forecast(self, *names: str) -> dict[str, Forecast]:
         """Return when each queue will be empty at its current rates, by name. See `queues` for `names`."""

@@ -95,5 +95,7 @@ def run(options: argparse.Namespace) -> int:
         flow = flow_lines(place, info, suggest)
         if pause is not None:
             flow = ["", describe(pause), f"To resume it: {suggest('resume', task=pause.task)}", *flow]
+        if info.status == "running" and not info.is_private:
+            flow = ["", f"To see where it stands: {suggest('stack', info.id)}", *flow]
         print(job_format.as_page(info, time.time(), blockers or (), merged_id, flow))
     return 0
