@@ -126,3 +126,17 @@ def test_real_tracebacks_that_are_chained_clipped_or_of_groups():
 
 def test_an_example_is_short():
     assert len(message_of(text(TASK, raised="OSError: " + "x" * 5000))) == 300
+
+
+def test_the_example_of_a_wrapper_names_what_it_wraps():
+    def chained():
+        try:
+            int("x")
+        except ValueError as error:
+            raise LookupError from error
+
+    def grouped():
+        raise ExceptionGroup("outer", [ExceptionGroup("inner", [OSError("refused"), KeyError(1)])])
+
+    assert message_of(real(chained)) == "LookupError, from ValueError: invalid literal for int() with base 10: 'x'"
+    assert message_of(real(grouped)) == "ExceptionGroup: outer (1 sub-exception), from OSError: refused"

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from dibs.model.raised import Frame, error_class, frames_in, gist, without_message
+from dibs.model.raised import Frame, error_class, frames_in, gist, without_message, wrapped_in
 
 if TYPE_CHECKING:
     from dibs.outcome import Cause
@@ -72,8 +72,9 @@ def kind_of(task: str | None, reason: str | None, error: str | None) -> ErrorKin
 
 
 def message_of(error: str | None) -> str | None:
-    """Return the example that a group shows of an error: its exception and the start of its message."""
-    return _clip(gist(error or "")) or None
+    """Return the example that a group shows of an error: its exception and message, and what it wraps."""
+    own, wrapped = gist(error or ""), wrapped_in(error or "")
+    return _clip(own if wrapped in own else f"{own}, from {wrapped}") or None
 
 
 def group_letters(causes: Iterable[Cause]) -> list[LetterGroup]:

@@ -27,6 +27,8 @@ _NAMED_CLASS = re.compile(f"{CLASS_LINE}(.+)")
 _FRAME = re.compile(r'^  File "(.*)", line -?\w+, in (.*)(?:\n    (.*))?', re.MULTILINE)
 #: The start of a line that names an exception, up to its message.
 _NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
+#: The line that names a member of an exception group, unless the member is a group itself.
+_MEMBER = re.compile(r"^ {4,}\| (?!.* sub-exceptions?\)$)([\w.<>]+(?:: .*)?)$", re.MULTILINE)
 
 
 class Frame(NamedTuple):
@@ -61,6 +63,14 @@ def gist(text: str) -> str:
     if name:
         return f"{name}: {message}" if message else name
     return text.strip().rpartition("\n")[2]
+
+
+def wrapped_in(text: str) -> str:
+    """Return the gist of a group's first member, or of the exception before the last one in a chain; else ""."""
+    *earlier, last = _CHAIN.split(text)
+    if last.startswith(_GROUP_HEADER) and (member := _MEMBER.search(last)):
+        return gist(member[1])
+    return gist(earlier[-1]) if earlier else ""
 
 
 def frames_in(text: str) -> list[Frame]:
