@@ -113,7 +113,7 @@ def _blame(frames: list[Frame], package: str) -> Frame:
     frames = [frame._replace(file=frame.file.replace("\\", "/")) for frame in frames]
     own = [frame for frame in frames if _is_in(frame.file, package)]
     if not own:  # the application is installed, and its task has a custom name
-        package = next((name for frame in frames if (name := _installed_as(frame.file)) not in {None, "dibs"}), "")
+        package = next((name for frame in frames if (name := _installed_as(frame.file)) and name != "dibs"), "")
         own = [frame for frame in frames if _is_in(frame.file, package)] or frames[:1]
     _, found, rest = f"/{own[-1].file}".rpartition(f"/{package}/")
     return own[-1]._replace(file=f"{package}/{rest}" if found and package else rest.rpartition("/")[2])
