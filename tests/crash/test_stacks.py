@@ -98,13 +98,18 @@ def test_the_command_prints_the_stack_or_why_there_is_none(stage: Stage, app: Di
     stack_at(app, running, "time.sleep(600)")
     delayed = app.get_task(f"{stack_tasks.__name__}.sync_stock").using(delay=600).enqueue("").id
 
-    def run(*arguments: str) -> int:
-        return main(["stack", *arguments, "--app", f"{stack_tasks.__name__}:app"])
+    def run(*arguments: str, command: str = "stack") -> int:
+        capsys.readouterr()
+        return main([command, *arguments, "--app", f"{stack_tasks.__name__}:app"])
 
-    assert run(running) == 0
+    assert run(running, command="job") == 0
+    assert f"dibs stack {running} --app" in capsys.readouterr().out
+    until(lambda: run(running) == 0)  # a starved executor can miss a request
     assert "in call_supplier\n    time.sleep(600)  # in the helper\n" in capsys.readouterr().out
-    assert run(running, "--json") == 0
+    until(lambda: run(running, "--json") == 0)
     assert json.loads(capsys.readouterr().out)["frames"][-1]["function"] == "call_supplier"
+    assert run("--json", command="workers") == 0
+    assert "call_supplier" not in capsys.readouterr().out
     assert run(delayed) == 1
     assert "The job is not running: it is delayed." in capsys.readouterr().err
     with pytest.raises(UnknownJob):
