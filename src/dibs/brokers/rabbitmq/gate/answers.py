@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import assert_never
 
 import msgspec
@@ -15,7 +15,9 @@ from dibs.brokers.rabbitmq.gate.backlog import GatedJob, GatedJobs
 from dibs.brokers.rabbitmq.gate.flow_state import FlowState
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Question
 from dibs.brokers.rabbitmq.gate.worker_registry import WorkerRegistry
+from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.waitlist import Waitlist
+from dibs.model.pauses import in_force
 
 #: No job starts while a report is built, so a report is cached for one second per this many jobs.
 _JOBS_PER_SECOND = 10_000
@@ -24,11 +26,19 @@ _JOBS_PER_SECOND = 10_000
 class Answers:
     """Reads the state, and never changes it."""
 
-    def __init__(self, backlog: GatedJobs, registry: WorkerRegistry, waitlist: Waitlist, flows: FlowState) -> None:
+    def __init__(
+        self,
+        backlog: GatedJobs,
+        registry: WorkerRegistry,
+        waitlist: Waitlist,
+        flows: FlowState,
+        control: ControlState,
+    ) -> None:
         self._backlog = backlog
         self._registry = registry
         self._waitlist = waitlist
         self._flows = flows
+        self._control = control
         self._report = GateReport(limits=[])
         #: The time, number of jobs and limits for which `_report` was made.
         self._reported_at = self._reported_jobs = 0
@@ -56,9 +66,17 @@ class Answers:
     def _count_ready(self, now: int) -> dict[str, int]:
         """Count the due jobs. A job in an unreported order counts, or `--burst` could exit just before it arrives."""
         received = {token for peer in self._registry.peers.values() for token in peer.report.holds}
-        jobs = self._backlog.jobs.values()
-        counts = Counter(job.message.queue for job in jobs if job.is_due(now) and job.token not in received)
-        return dict(counts + self._flows.releases.count_ready())
+        jobs = [job for job in self._backlog.jobs.values() if job.is_due(now) and job.token not in received]
+        if paused := in_force(self._control.pauses.values(), now):
+            jobs = [job for job in jobs if not self._is_behind_pause(job, paused, now)]
+        return dict(Counter(job.message.queue for job in jobs) + self._flows.releases.count_ready())
+
+    def _is_behind_pause(self, job: GatedJob, paused: Collection[str], now: int) -> bool:
+        """Tell whether a pause delays the first job of this job's ordered key. `--burst` must not wait for it."""
+        if (token := self._waitlist.orders.find_first(job.token)) is None:
+            return False
+        first = self._backlog.jobs[token]
+        return first.message.task in paused and not first.is_due(now)
 
     def _make_report(self, now: int) -> GateReport:
         jobs, numbers = self._backlog.jobs.values(), self._waitlist.limits

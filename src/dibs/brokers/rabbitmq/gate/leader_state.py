@@ -103,7 +103,7 @@ class LeaderState:
         self._orders = self._waitlist.orders
         self.registry = WorkerRegistry(self._waitlist, max_silence=max_silence)
         self._dispatcher = Dispatcher(backlog, self.registry, self._waitlist, self._paces)
-        self._answers = Answers(backlog, self.registry, self._waitlist, self.flows)
+        self._answers = Answers(backlog, self.registry, self._waitlist, self.flows, control)
         self._step = Step(to_reports=[Marker(self._name)])
         self._ticks = self._silence = 0
         #: Whether the takeover is complete.
