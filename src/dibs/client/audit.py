@@ -8,14 +8,13 @@ Outside `acting`, the actor is the program that called `app.control`. A record t
 
 from __future__ import annotations
 
-import getpass
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from dibs.ledger.ledger import Ledger
 
 Source = Literal["cli", "top", "dashboard", "code"]
+Count = TypeVar("Count", bound=int | None)
 
 #: The most targets of a record, and the most characters of each of its texts.
 _MOST_TARGETS, _LONGEST_TEXT = 20, 300
@@ -101,8 +101,10 @@ def record(
         actor.records[action] = broker, made if earlier is None else _merge(earlier[1], made)
 
 
-def counted(broker: Broker, action: str, targets: Iterable[str], act: Callable[[], int], *, details: str = "") -> int:
-    """Call `act`, and record and return its count. It works in batches, so Ctrl-C leaves a record too."""
+def counted(
+    broker: Broker, action: str, targets: Iterable[str], act: Callable[[], Count], *, details: str = ""
+) -> Count:
+    """Call `act`, and record and return its count, if any. It works in batches, so Ctrl-C leaves a record too."""
     try:
         count = act()
     except KeyboardInterrupt:
@@ -176,6 +178,8 @@ def _merge(first: AuditRecord, second: AuditRecord) -> AuditRecord:
 
 def _process_user() -> str | None:
     try:
+        import getpass  # noqa: PLC0415 -- commands that record nothing do not need it
+
         return os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError, ImportError):  # a container may run under a number without a name
         return None
