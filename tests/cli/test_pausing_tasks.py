@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from dibs import Backoff, WorkerInfo
+from dibs import Backoff, Dibs, WorkerInfo
 from dibs.tools.doctor.pauses import report_ignoring
 
 
@@ -75,3 +75,27 @@ def test_the_queues_of_a_replay_share_its_rate(shell):
 
         assert ran.out == "replayed 2, at 0.001 per second; the last starts in 16m 40s\n"
         assert sorted(job.status() for job in jobs) == ["delayed", "ready"]
+
+
+def test_a_task_stays_paused_after_a_move(shell):
+    url = f"sqlite:///{shell.directory}/new.db"
+    shell.ok("enqueue", "tasks:app.add", "1")
+    with closing(shell.open()) as app:
+        app.control.pause_task("tasks.add", duration=7200)
+        pauses = app.control.paused_tasks()
+
+    shell.ok("move", "sqlite:///queue.db", url, "--yes")
+
+    with closing(Dibs(url)) as target:
+        assert target.control.paused_tasks() == pauses
+
+
+def test_a_purge_names_the_paused_tasks_whose_jobs_it_leaves(shell):
+    shell.ok("enqueue", "tasks:app.add", "1")
+    with closing(shell.open()) as app:
+        app.control.pause_task("tasks.add")
+
+    ran = shell.ok("purge", "default", "--yes")
+
+    assert ran.out == "purged 0\n"
+    assert ran.err == "dibs: The jobs of paused tasks (tasks.add) count as delayed, and were not purged.\n"

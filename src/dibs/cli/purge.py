@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+import sys
 
 from dibs.cli.arguments import DECLINED, add_broker, add_yes, confirm, open_app, read_queue
 from dibs.cli.filters import suggesting_queues
+from dibs.text.escaping import visible
 
 _DESCRIPTION = """\
 Delete the ready or the delayed jobs of a queue. Running jobs and dead letters
@@ -31,4 +33,7 @@ def run(options: argparse.Namespace) -> int:
         if not confirm(options, f"Delete every {options.state} message of {options.queue} at {app.broker.location}?"):
             return DECLINED
         print(f"purged {app.control.purge(options.queue, state=options.state)}")
+        if options.state == "ready" and (pauses := app.control.paused_tasks()):
+            tasks = visible(", ".join(pause.task for pause in pauses))
+            print(f"dibs: The jobs of paused tasks ({tasks}) count as delayed, and were not purged.", file=sys.stderr)
     return 0

@@ -137,6 +137,8 @@ class Mover:
         for info in self._origin.queues(queues):
             if info.is_paused and info.name in queues:
                 self._target.pause(info.name)
+        for pause in self._origin.paused_tasks():
+            self._target.pause_task(pause)
 
     def _limit_alike(self) -> None:
         """Set the limits in the target that were set by hand in the source."""
