@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pytest
+
 from dibs import Backoff, Dibs, WorkerInfo
 from dibs.tools.doctor.pauses import report_ignoring
 
@@ -77,6 +79,21 @@ def test_the_queues_of_a_replay_share_its_rate(shell):
         assert sorted(job.status() for job in jobs) == ["delayed", "ready"]
 
 
+def test_a_replay_names_the_paused_tasks_of_its_jobs(shell):
+    with closing(shell.open()) as app:
+        app.get_task("tasks.fail").enqueue()
+        app.drain()
+        app.control.pause_task("tasks.fail")
+        app.control.pause_task("tasks.add")
+
+    ran = shell.ok("dead", "replay", "--all", "--per-second", "20", "--yes")
+
+    assert ran.err == (
+        "dibs: Task tasks.fail is paused, so its jobs wait. Jobs that are due when it resumes start together. "
+        "To resume it: dibs resume --task tasks.fail\n"
+    )
+
+
 def test_a_task_stays_paused_after_a_move(shell):
     url = f"sqlite:///{shell.directory}/new.db"
     shell.ok("enqueue", "tasks:app.add", "1")
@@ -90,6 +107,20 @@ def test_a_task_stays_paused_after_a_move(shell):
         assert target.control.paused_tasks() == pauses
 
 
+@pytest.mark.parametrize("verb", ["pause", "resume"])
+def test_an_interrupted_pause_or_resume_is_recorded(verb, monkeypatch):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with closing(Dibs("memory://")) as app:
+        monkeypatch.setattr(app.broker, f"{verb}_task", interrupt)
+
+        with pytest.raises(KeyboardInterrupt):
+            getattr(app.control, f"{verb}_task")("bill")
+
+        assert [(each.action, each.details) for each in app.control.audit()] == [(f"{verb}-task", "interrupted")]
+
+
 def test_a_purge_names_the_paused_tasks_whose_jobs_it_leaves(shell):
     shell.ok("enqueue", "tasks:app.add", "1")
     with closing(shell.open()) as app:
@@ -99,3 +130,13 @@ def test_a_purge_names_the_paused_tasks_whose_jobs_it_leaves(shell):
 
     assert ran.out == "purged 0\n"
     assert ran.err == "dibs: The jobs of paused tasks (tasks.add) count as delayed, and were not purged.\n"
+
+
+def test_an_interrupted_resume_says_that_it_must_be_repeated(shell):
+    shell.make_empty()
+    with (shell.directory / "tasks.py").open("a") as file:
+        file.write("def interrupt(*_): raise KeyboardInterrupt\ntype(app.control).resume_task = interrupt\n")
+
+    refusal = shell.refused("resume", "--task", "add", "--app", "tasks:app", code=130)
+
+    assert "Run the command again" in refusal

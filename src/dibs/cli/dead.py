@@ -414,12 +414,14 @@ def _change(options: argparse.Namespace, verb: str) -> int:
         ids, terms = _separate_ids(app, options)
         filters = _filters(app, options, queues, terms)
         selection = select_dead(ids, filters)
-        found = {
-            queue: frozenset(
-                letter.message.id for letter in _if_there(options, app.broker.each_dead(queue, selection))
-            )
+        tasks = {
+            queue: {
+                letter.message.id: letter.message.task
+                for letter in _if_there(options, app.broker.each_dead(queue, selection))
+            }
             for queue in queues
         }
+        found = {queue: frozenset(by_id) for queue, by_id in tasks.items()}
         missing = _missing(app, selection.ids or frozenset(), frozenset[str]().union(*found.values()))
         counts = {queue: len(each) for queue, each in found.items() if each}
         if not counts:
@@ -433,6 +435,8 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             done = sum(act(found[queue], **filters | {"queue": queue}) for queue in counts)
         else:  # one call, so that the queues share the rate
             done = act(*found.values(), **filters)
+        if done and verb == "replay":
+            _warn_of_pauses(app, options, {task for by_id in tasks.values() for task in by_id.values()})
     if done or not missing:
         print(f"{'replayed' if verb == 'replay' else 'dropped'} {done}{_describe_spread(done, options.per_second)}")
     if missing:
@@ -441,6 +445,18 @@ def _change(options: argparse.Namespace, verb: str) -> int:
             f"Not found among the dead letters of {_listed(queues)}: {names}. See {_suggest_list(options)}"
         )
     return 0
+
+
+def _warn_of_pauses(app: Dibs, options: argparse.Namespace, tasks: set[str | None]) -> None:
+    """Say which replayed jobs cannot start, because their task is paused."""
+    from dibs.text.commands import command  # noqa: PLC0415
+
+    burst = "" if options.per_second is None else " Jobs that are due when it resumes start together."
+    for task in (pause.task for pause in app.control.paused_tasks() if pause.task in tasks):
+        resume = command("resume", task=task, app=options.app or None, url=options.url)
+        print(
+            visible(f"dibs: Task {task} is paused, so its jobs wait.{burst} To resume it: {resume}"), file=sys.stderr
+        )
 
 
 def _describe_spread(count: int, rate: float | None) -> str:

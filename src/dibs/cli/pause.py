@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -106,7 +107,11 @@ def _pause_task(app: Dibs, options: argparse.Namespace) -> None:
 def _resume_task(app: Dibs, options: argparse.Namespace) -> None:
     paused = {pause.task for pause in app.control.paused_tasks()}
     task = _find_task(app, options.task, paused.union(app.tasks))
-    app.control.resume_task(task)  # even without a pause: an interrupted command may have left jobs delayed
+    try:
+        app.control.resume_task(task)  # even without a pause: an interrupted command may have left jobs delayed
+    except KeyboardInterrupt:
+        print("dibs: Interrupted. Run the command again, or some jobs may wait for up to an hour.", file=sys.stderr)
+        raise
     if task not in paused:
         tell(f"task {visible(task)} was not paused")
     elif app.broker.capabilities.counts_held:

@@ -35,15 +35,14 @@ def pause_task(
         until, details = now + round(seconds * 1000), f"for {dt.timedelta(seconds=round(seconds))}"
     if known and task not in known:
         notices.log(f"Pausing {task!r}, which is not a task of this app.{did_you_mean(task, known)}")
-    broker.pause_task(PausedTask(task=task, since=now, until=until))
-    audit.record(broker, "pause-task", [task], details=details)
+    pause = PausedTask(task=task, since=now, until=until)
+    audit.counted(broker, "pause-task", [task], lambda: broker.pause_task(pause), details=details)
 
 
 def resume_task(broker: Broker, task: str, *, has_app: bool) -> None:
     """See `Control.resume_task`."""
     _check_target(broker, task, has_app=has_app)
-    broker.resume_task(task)
-    audit.record(broker, "resume-task", [task])
+    audit.counted(broker, "resume-task", [task], lambda: broker.resume_task(task))
 
 
 def _check_target(broker: Broker, task: str, *, has_app: bool) -> None:
