@@ -51,6 +51,8 @@ _GROUP_BUDGET = 0.5
 _CHECKED_AT_ONCE = 100
 #: The rows that one statement of a scan returns. A server computes all of them, even if the reader needs fewer.
 _SCANNED_AT_ONCE = 64
+#: The search for a range of time stops at each multiple of this prime, so that the reader can check the clock.
+STRIDE = 20_011
 
 #: The body of a job, for a query of dibs_jobs: the one in its row, or the one in dibs_bodies.
 BODY = """CASE WHEN length(body) > 0 THEN body
@@ -122,6 +124,8 @@ _RUNS = """
 SELECT job, attempt, started, ended, worker, outcome, error FROM dibs_runs
 WHERE job IN (SELECT value FROM json_each(?)) ORDER BY job, rowid
 """
+ENQUEUED_IN_RANGE = "coalesce(enqueued, 0) BETWEEN :since AND :last"
+RAN_IN_RANGE = "started BETWEEN :since AND :last OR ended BETWEEN :since AND :last"
 #: Tells whether a job is selected. `:statuses` has one bit for each selected status.
 FITS = f"""
 (CAST(:statuses AS BIGINT) IS NULL
@@ -132,9 +136,13 @@ AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
 AND (CAST(:error AS TEXT) IS NULL
      OR CASE WHEN state = 3 THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
-AND (CAST(:since AS BIGINT) IS NULL OR coalesce(enqueued, 0) BETWEEN :since AND :last
-     OR started BETWEEN :since AND :last OR ended BETWEEN :since AND :last)
+AND (CAST(:since AS BIGINT) IS NULL OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE})
 """
+# In the order of the primary key. It reads only the times, which is several times faster than `FITS`.
+NEXT_IN_RANGE = f"""
+SELECT (SELECT seq FROM dibs_jobs WHERE seq < :before
+        AND (seq % {STRIDE} = 0 OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE}) ORDER BY seq DESC LIMIT 1)
+"""  # noqa: S608 -- of constants
 # In the order of the primary key. It also yields about one in a thousand other rows, so that the reader can check the
 # clock. The divisor is a prime, because the remaining values of `seq` may follow a pattern.
 FITTING = f"""
@@ -373,8 +381,12 @@ def _candidates(
         return
     few = _places(connection, wanted, selection, _FEW)
     if few is None:
-        is_of_task = has_tasks and selection.task is not None
-        yield from _scan(connection, _FITTING_OF_TASK if is_of_task else FITTING, wanted)
+        if has_tasks and selection.task is not None:
+            yield from _scan(connection, _FITTING_OF_TASK, wanted)
+        elif selection.until is not None:
+            yield from _scan_range(connection, wanted)
+        else:
+            yield from _scan(connection, FITTING, wanted)
         return
     for first in range(0, len(few), _CHECKED_AT_ONCE):
         batch = few[first : first + _CHECKED_AT_ONCE]
@@ -402,6 +414,19 @@ def _scan(connection: Connection, statement: str, wanted: dict[str, Any]) -> Ite
         for position, seq in connection.execute(statement, window):
             yield position, seq
             window, count = window | {"before": position}, count + 1
+
+
+def _scan_range(connection: Connection, wanted: dict[str, Any]) -> Iterator[tuple[int, int | None]]:
+    """Skip the jobs that are newer than a range of time, and scan the others.
+
+    A binary search would miss jobs: a retry or a replay gives an old job a new `seq`.
+    """
+    while (seq := connection.execute(NEXT_IN_RANGE, wanted).fetchone()[0]) is not None:
+        if seq % STRIDE:
+            yield from _scan(connection, FITTING, wanted | {"before": seq + 1})
+            return
+        yield connection.execute(FITTING_AMONG, wanted | {"seqs": json.dumps([seq])}).fetchone() or (seq, None)
+        wanted = wanted | {"before": seq}
 
 
 def _tagged(
