@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from dibs.cli.arguments import add_broker, add_json, add_range, at_least_one, open_app, print_json, typed_range
-from dibs.cli.filters import add_error, resolve_task
+from dibs.cli.filters import add_error, known_tasks, resolve_task
 from dibs.cli.formatting import age, clock, count, cut, iso, span
 
 if TYPE_CHECKING:
@@ -107,13 +107,8 @@ def _find(app: Dibs, options: argparse.Namespace, asked: Range) -> ErrorReport:
         return app.control.errors(since=asked.since, until=asked.until, task=task, error=options.error, limit=limit)
 
     if options.task is not None and options.task not in app.tasks:
-        from dibs.text.spelling import full_task_name  # noqa: PLC0415
-
-        # Listing the ledger's tasks reads every job, so the cheaper ways to recognise a name come first.
-        known = {*app.tasks, *(group.task for group in read(None, 1000).groups if group.task)}
-        if full_task_name(options.task, known) not in known:
-            known |= app.broker.ledger.tasks()
-        options.task = resolve_task(options.task, known)
+        failing = [group.task for group in read(None, 1000).groups if group.task]
+        options.task = resolve_task(options.task, known_tasks(app, options.task, failing))
     return read(options.task, options.limit)
 
 

@@ -6,6 +6,7 @@ An unknown name is not an error: a script may ask for a task that has no jobs ye
 from __future__ import annotations
 
 import argparse
+import datetime as dt
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -19,10 +20,27 @@ if TYPE_CHECKING:
     from dibs.app import Dibs
     from dibs.brokers.contract import Broker
 
+_LATELY = dt.timedelta(days=7)
+
 
 def add_error(parser: argparse.ArgumentParser) -> None:
     """Add `--error`, which selects one group of errors."""
     parser.add_argument("--error", metavar="ID", help="only this group of errors, as dibs errors shows it")
+
+
+def known_tasks(app: Dibs, name: str, known: Collection[str] = ()) -> set[str]:
+    """Return the app's tasks and `known`. If `name` is not among them, add the ledger's tasks.
+
+    Listing all of those reads every job, so the sums of the tasks that ran lately are tried first.
+    """
+    from dibs.ledger.task_sums import OTHER  # noqa: PLC0415
+
+    tasks = {*app.tasks, *known}
+    if full_task_name(name, tasks) not in tasks:
+        tasks |= {each.task for each in app.control.tasks(since=_LATELY).tasks} - {OTHER}
+    if full_task_name(name, tasks) not in tasks:
+        tasks |= app.broker.ledger.tasks()
+    return tasks
 
 
 def resolve_task(name: str, known: Collection[str]) -> str:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from dibs.cli.arguments import add_broker, find_workers, open_app, read_queue, tell
-from dibs.cli.filters import warn_if_unknown
+from dibs.cli.filters import known_tasks, warn_if_unknown
 from dibs.cli.formatting import clock, read_span
 from dibs.errors import LedgerUnavailable, UsageError
 from dibs.model.names import check_queue_name
@@ -124,9 +124,9 @@ def _find_task(app: Dibs, name: str, known: set[str]) -> str:
     """Return a task's full name. A misspelt name is refused, because the user would rely on its pause."""
     from dibs.cli.catching_up import catching_up  # noqa: PLC0415
 
-    if full_task_name(name, known) not in known:  # listing the tasks reads every job
+    if full_task_name(name, known) not in known:
         with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
-            known = known | app.broker.ledger.tasks()
+            known = known_tasks(app, name, known)
     if (task := full_task_name(name, known)) not in known:
         advice = "" if app.tasks else " If it has no job yet, name the app with --app."
         raise UsageError(f"{describe_unknown('task', name, known)}{advice} Nothing was changed.")

@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from dibs.cli.arguments import add_broker, add_json, add_terms, open_app, print_json
-from dibs.cli.filters import resolve_task, warn_if_unknown, warn_of_tags
+from dibs.cli.filters import known_tasks, resolve_task, warn_if_unknown, warn_of_tags
 from dibs.client.terms import parse_terms
 from dibs.errors import UsageError
 from dibs.text.commands import command
@@ -55,7 +55,7 @@ def run(options: argparse.Namespace) -> int:
             )
         if app.broker.capabilities.counts_held:  # otherwise the refusal must not wait for the ledger
             if options.task and options.task not in app.tasks:
-                filters["task"] = resolve_task(options.task, app.broker.ledger.tasks().union(app.tasks))
+                filters["task"] = resolve_task(options.task, known_tasks(app, options.task))
             if options.queue:
                 warn_if_unknown("queue", options.queue, app.queue_names | app.broker.ledger.queues())
         retried = app.control.retry(all=options.all, **filters)
