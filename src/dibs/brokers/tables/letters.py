@@ -6,6 +6,7 @@ computed from its error. A row counts only while its time is that of the job's d
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
@@ -38,7 +39,12 @@ WITHOUT_ROW = f"""
 {_LETTER} WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended <= :last
 AND {LETTER_GROUP} IS NULL ORDER BY ended, seq LIMIT :limit
 """
-EXAMPLE = f"{_LETTER} WHERE state = 3 AND queue = ? AND ended = ? AND {LETTER_GROUP} = ? ORDER BY seq DESC LIMIT 1"
+LAST_AT_TIMES = f"""
+SELECT {LETTER_GROUP}, ended, max(seq) FROM dibs_jobs
+WHERE state = 3 AND queue = ? AND ended IN (SELECT value FROM json_each(?)) GROUP BY 1, 2
+"""  # noqa: S608
+# Served by the primary key.
+EXAMPLES = f"{_LETTER} WHERE seq IN (SELECT value FROM json_each(?))"  # noqa: S608
 
 
 class Example(NamedTuple):
@@ -96,10 +102,16 @@ def count(connection: Connection, queues: Collection[str], since: int, before: i
 
 def examples(connection: Connection, groups: Collection[Letters]) -> list[Example]:
     """Return the newest letter in the range for each of these groups, which must have one."""
-    wanted = [
-        each.example or connection.execute(EXAMPLE, (each.queue, each.newest, each.group)) for each in groups
-    ]  # all are started before the first is read, so they take one round trip
-    return [each if isinstance(each, Example) else _to_example(*each.fetchall()[0][2:]) for each in wanted]
+    unread = [each for each in groups if each.example is None]
+    times: dict[str, set[int]] = {}
+    for each in unread:
+        times.setdefault(each.queue, set()).add(each.newest)
+    cursors = {queue: connection.execute(LAST_AT_TIMES, (queue, json.dumps([*own]))) for queue, own in times.items()}
+    last = {(queue, group, died): seq for queue, cursor in cursors.items() for group, died, seq in cursor.fetchall()}
+    places = {(each.queue, each.group): last[each.queue, each.group, each.newest] for each in unread}
+    rows = connection.execute(EXAMPLES, (json.dumps([*places.values()]),)).fetchall()
+    found = {seq: _to_example(*row) for _, seq, *row in rows}
+    return [each.example or found[places[each.queue, each.group]] for each in groups]
 
 
 def summarize(connection: Connection, queue: str, selection: Selection) -> list[LetterGroup]:
