@@ -39,7 +39,7 @@ FORGET_GROUPS = "DELETE FROM dibs_errors WHERE rowid IN (SELECT rowid FROM dibs_
 # Served by the primary key.
 ADD = """
 INSERT INTO dibs_error_counts (span, start, queue, id, dead, retried, earliest, latest)
-VALUES (:span, :start, :queue, :id, :dead, :retried, :earliest, :latest)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (span, start, queue, id) DO UPDATE SET
     dead = dead + excluded.dead, retried = retried + excluded.retried,
     earliest = min(earliest, excluded.earliest), latest = max(latest, excluded.latest)
@@ -79,10 +79,7 @@ def add(connection: Connection, failures: Sequence[Failed], *, prefix: str, now:
             counts.latest = failure.at
             counts.dead += failure.is_dead
             counts.retried += not failure.is_dead
-    values = [
-        {"span": span, "start": start, "queue": queue, "id": group, **msgspec.structs.asdict(counts)}
-        for (span, start, queue, group), counts in rows.items()
-    ]
+    values = [(*key, counts.dead, counts.retried, counts.earliest, counts.latest) for key, counts in rows.items()]
     connection.executemany(ADD, values)
 
 

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+from dibs.brokers.postgres.binding import ByColumns
 from dibs.brokers.tables import error_counts
 
 # Served by dibs_error_counts_in_order. The rows of one key add up, and there are as many as concurrent writers.
-_ADD = """
-WITH added AS (
-    UPDATE dibs_error_counts SET dead = dead + :dead, retried = retried + :retried,
-        earliest = least(earliest, :earliest), latest = greatest(latest, :latest)
-    WHERE rowid = (
-        SELECT rowid FROM dibs_error_counts WHERE span = :span AND start = :start AND queue = :queue AND id = :id
-        LIMIT 1 FOR UPDATE SKIP LOCKED)
-    RETURNING 1)
+# The first INSERT always conflicts, with a row that is locked already. It is an UPDATE that needs no join.
+_ADD = ByColumns("""
+WITH found AS MATERIALIZED (
+    SELECT (SELECT rowid FROM dibs_error_counts
+            WHERE span = given.span AND start = given.start AND queue = given.queue AND id = given.id
+            LIMIT 1 FOR UPDATE SKIP LOCKED) AS place, *
+    FROM unnest(?::bigint[], ?::bigint[], ?::text[], ?::text[], ?::bigint[], ?::bigint[], ?::bigint[], ?::bigint[])
+         AS given (span, start, queue, id, dead, retried, earliest, latest)
+), added AS (
+    INSERT INTO dibs_error_counts AS kept (rowid, span, start, queue, id, dead, retried, earliest, latest)
+    OVERRIDING SYSTEM VALUE SELECT * FROM found WHERE place IS NOT NULL
+    ON CONFLICT (rowid) DO UPDATE SET dead = kept.dead + excluded.dead, retried = kept.retried + excluded.retried,
+        earliest = least(kept.earliest, excluded.earliest), latest = greatest(kept.latest, excluded.latest))
 INSERT INTO dibs_error_counts (span, start, queue, id, dead, retried, earliest, latest)
-SELECT :span, :start, :queue, :id, :dead, :retried, :earliest, :latest WHERE NOT EXISTS (SELECT FROM added)
-"""
+SELECT span, start, queue, id, dead, retried, earliest, latest FROM found WHERE place IS NULL
+""")
 
 
 def _skipping_locked(statement: str) -> str:
