@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import functools
 import re
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
 from dibs.cli.padding import ID_OPTIONS, QUEUE_OPTIONS
@@ -24,7 +24,7 @@ class Parser(argparse.ArgumentParser):
         super().__init__(**settings)
         self._may_intermix = True
         self._default_command = default_command
-        self._commands: Container[str] = ()
+        self.commands: Mapping[str, Parser] = {}
         self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
     def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
@@ -38,25 +38,33 @@ class Parser(argparse.ArgumentParser):
         """Add commands. argparse cannot intermix those, so each command's own parser does it."""
         self._may_intermix = False
         commands: Any = super().add_subparsers(**settings)
-        self._commands = commands.choices
+        self.commands = commands.choices
         return commands
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Parse the words, also if an option interrupts a list of arguments."""
         if self._default_command and self._lacks_command(args):
             args = [self._default_command, *args]
+        if args and args[0] not in self.commands:
+            self._suggest_group(args[0])
         # The plain way comes first: before Python 3.12 the intermixed way drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
             return options, rest
         self._may_intermix = False  # it calls this method
         try:
-            return self.parse_known_intermixed_args(args)
+            # Words that are left over are refused here, so that the usage lists this command's options.
+            return self.parse_intermixed_args(args), list[str]()
         finally:
             self._may_intermix = True
 
+    def _suggest_group(self, word: str) -> None:
+        """Refuse a command that lacks the name of its group, such as `replay` for `dead replay`."""
+        if meant := [f"'{group.prog} {word}'" for group in self.commands.values() if word in group.commands]:
+            self.error(f"No command {word!r}. Did you mean {' or '.join(meant)}?")
+
     def _lacks_command(self, words: Sequence[str]) -> bool:
-        if any(word in self._commands or word in {"-h", "--help"} for word in words):
+        if any(word in self.commands or word in {"-h", "--help"} for word in words):
             return False
         return not words or words[0].startswith("-") or "=" in words[0]  # any other word may be a misspelt command
 
