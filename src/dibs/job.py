@@ -314,6 +314,8 @@ class Job(msgspec.Struct, Generic[R_co], frozen=True, eq=False):
         cause = "It was never enqueued there, or its record was removed."
         if self.task and self._handed_over is None:  # only a job from a transaction has no time of handover
             cause = "Its transaction has not committed, or its record was removed."
+        elif 8 <= len(self.id) < 32 and not self.id.strip("0123456789abcdef-"):
+            cause += " If this is part of an id, give the whole id."
         return UnknownJob(f"No job {self.id!r} in {self._source.broker.location}. {cause}", id=self.id)
 
     def _name(self) -> str:

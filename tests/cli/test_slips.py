@@ -19,3 +19,12 @@ def test_a_command_without_its_group_is_pointed_to_the_group(shell):
 
     assert ran.code == 2
     assert "Did you mean 'dibs dead replay'?" in ran.err
+
+
+def test_a_shortened_job_id_is_not_said_to_be_gone(shell):
+    job_id = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
+
+    ran = shell.dibs("stack", job_id[:8])
+
+    assert ran.code == 2
+    assert "If this is part of an id, give the whole id." in ran.err
