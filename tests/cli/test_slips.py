@@ -28,3 +28,21 @@ def test_a_shortened_job_id_is_not_said_to_be_gone(shell):
 
     assert ran.code == 2
     assert "If this is part of an id, give the whole id." in ran.err
+
+
+@pytest.mark.parametrize("verb", ["pause", "resume"])
+def test_a_task_in_the_place_of_a_queue_is_pointed_to_the_option(shell, verb):
+    shell.ok("enqueue", "tasks:app.add", "1")
+
+    ran = shell.ok(verb, "add", "--app", "tasks:app")
+
+    assert f"'add' is a task, and it was not {verb}d. Run: dibs {verb} --task tasks.add" in ran.err
+
+
+def test_a_group_in_the_place_of_a_job_is_pointed_to_the_option(shell):
+    shell.ok("enqueue", "tasks:app.add", "1")
+
+    ran = shell.dibs("dead", "replay", "35eff33b54")
+
+    assert ran.code == 2
+    assert "For a group of errors, use --error 35eff33b54." in ran.err

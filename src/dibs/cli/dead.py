@@ -33,7 +33,7 @@ from dibs.cli.filters import add_error, resolve_task, suggesting_queues, warn_if
 from dibs.cli.formatting import read_span, span
 from dibs.client.search import DeadFilters, select_dead
 from dibs.client.terms import is_term, parse_terms
-from dibs.errors import AccessRefused, LedgerUnavailable, UnknownQueue, UsageError
+from dibs.errors import AccessRefused, BadOption, LedgerUnavailable, UnknownQueue, UsageError
 from dibs.model.names import check_queue_name
 from dibs.outcome import DeadLetter, Reason
 from dibs.text.escaping import visible
@@ -442,7 +442,8 @@ def _change(options: argparse.Namespace, verb: str) -> int:
     if missing:
         names = ", ".join(sorted(missing)[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")
         raise UsageError(
-            f"Not found among the dead letters of {_listed(queues)}: {names}. See {_suggest_list(options)}"
+            f"Not found among the dead letters of {_listed(queues)}: {names}.{_suggest_group(names)} "
+            f"See {_suggest_list(options)}"
         )
     return 0
 
@@ -457,6 +458,15 @@ def _warn_of_pauses(app: Dibs, options: argparse.Namespace, tasks: set[str | Non
         print(
             visible(f"dibs: Task {task} is paused, so its jobs wait.{burst} To resume it: {resume}"), file=sys.stderr
         )
+
+
+def _suggest_group(name: str) -> str:
+    from dibs.client.search import check_group  # noqa: PLC0415
+
+    try:
+        return f" For a group of errors, use --error {check_group(name)}."
+    except BadOption:
+        return ""
 
 
 def _describe_spread(count: int, rate: float | None) -> str:

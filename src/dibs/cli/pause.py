@@ -18,7 +18,10 @@ from dibs.text.escaping import visible
 from dibs.text.spelling import describe_unknown, full_task_name
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from dibs.app import Dibs
+    from dibs.ledger.snapshot import WorkerInfo
     from dibs.model.pauses import PausedTask
 
 _DESCRIPTION = """\
@@ -89,13 +92,27 @@ def _change_queues(app: Dibs, options: argparse.Namespace) -> None:
         else:
             app.control.resume(name)
             tell(f"resumed {name}" if known.get(name) else f"{name} was not paused")
+        if name not in known:
+            _warn_if_task(app, name, options)
+
+
+def _warn_if_task(app: Dibs, name: str, options: argparse.Namespace) -> None:
+    tasks = _declared_tasks(app, find_workers(app) or [])
+    if (task := full_task_name(name, tasks)) in tasks:
+        verb = "pause" if options.is_pause else "resume"
+        meant = command(verb, task=task, app=options.app or None, url=options.url)
+        print(f"dibs: {name!r} is a task, and it was not {verb}d. Run: {meant}", file=sys.stderr)
+
+
+def _declared_tasks(app: Dibs, workers: Iterable[WorkerInfo]) -> set[str]:
+    return set(app.tasks).union(*(worker.tasks or () for worker in workers))
 
 
 def _pause_task(app: Dibs, options: argparse.Namespace) -> None:
     from dibs.tools.doctor.pauses import report_ignoring  # noqa: PLC0415
 
     workers = find_workers(app) or []
-    task = _find_task(app, options.task, set(app.tasks).union(*(worker.tasks or () for worker in workers)))
+    task = _find_task(app, options.task, _declared_tasks(app, workers))
     app.control.pause_task(task, duration=options.duration)
     end = "" if options.duration is None else f" until {_time(round((time.time() + options.duration) * 1000))}"
     tell(f"paused task {visible(task)}{end}")
