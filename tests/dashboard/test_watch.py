@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 import tracemalloc
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -181,6 +182,26 @@ def test_a_broker_that_does_not_answer_is_told_before_it_does(monkeypatch: pytes
 
     with ThreadPoolExecutor(1) as threads:
         asyncio.run(asyncio.wait_for(story(), 240))
+
+
+def test_a_look_that_fails_after_its_viewer_has_left_logs_nothing(monkeypatch, caplog) -> None:
+    monkeypatch.setattr(module, "_SILENCE", 0.01)
+    has_left = threading.Event()
+
+    def fail_late(view: PageView) -> dict[str, str]:
+        has_left.wait(120)
+        raise BrokerUnavailable("too late")
+
+    async def story(watch: Broadcaster) -> None:
+        async with aclosing(watch.follow(VIEW)) as follow:
+            await next_news(follow)
+        has_left.set()
+        await asyncio.wrap_future(watch._threads.submit(int))
+
+    watched(fail_late, story)
+    gc.collect()
+
+    assert "too late" not in caplog.text
 
 
 def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCaptureFixture) -> None:

@@ -148,15 +148,17 @@ class Broadcaster:
             is_gone = False
             for view, screen in tuple(self._screens.items()):
                 asked = loop.run_in_executor(self._threads, self._ask, view)
-                while not (await asyncio.wait([asked], timeout=_SILENCE))[0]:
-                    screen.take({}, self._why_late(loop.time() - began))
                 try:
+                    while not (await asyncio.wait([asked], timeout=_SILENCE))[0]:
+                        screen.take({}, self._why_late(loop.time() - began))
                     regions, gone = await asked
                 except BrokerUnavailable as error:  # to ask for the others would take as long again, each
                     for each in self._screens.values():
                         each.take({}, str(error))
                     is_gone = True
                     break
+                finally:
+                    asked.cancel()  # or asyncio logs the error of a look whose viewers have left
                 screen.take(regions, gone)
                 is_gone = is_gone or gone is not None
             # Looking may take up to half of the time: a slow broker is asked less often.
