@@ -4,7 +4,8 @@ import pytest
 
 #: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
 _NOT_QUICK = {
-    *("compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "platforms", "top", "types", "work"),
+    *("compat", "crash", "dashboard", "django", "doctor", "examples", "interop", "night", "platforms", "top"),
+    *("types", "work"),
 }
 #: Files that take minutes.
 _LONGEST = {"test_bench.py", "test_chaos.py", "test_model.py", "test_rabbit_cluster.py"}
