@@ -58,7 +58,7 @@ class Script:
             with self._in_the_past(self._start + part[0] * MINUTE), ExitStack() as stack:
                 general = stack.enter_context(self._consume(QUEUES))
                 exporter = stack.enter_context(self._consume(["exports"]))
-                general.show(_report())
+                general.show(_report(release))
                 for minute in part:
                     self._play(minute, general, exporter)
 
@@ -90,7 +90,7 @@ class Script:
 
     def _play(self, minute, general, exporter):
         shop, start = self._shop, self._start + minute * MINUTE
-        self._clock.set(start)
+        self._clock.set(start + 1)  # RabbitMQ's index takes a whole second for a rounded time
         shop.is_provider_down = minute in OUTAGE
         calls = [call for _ in range(ORDERS_A_MINUTE) for call in self.order()]
         if minute < 120:
@@ -125,7 +125,7 @@ class Script:
         return sum(isinstance(outcome, RetryIn) for _, outcome in outcomes)
 
 
-def _report():
+def _report(release):
     """Return the first report of a worker that starts now."""
     place = {"worker": f"shop:{os.getpid()}", "host": "shop", "pid": os.getpid(), "queues": list(QUEUES), "slots": 4}
-    return WorkerInfo(**place, version=__version__, app="shop:app", started=now_ms(), at=now_ms())
+    return WorkerInfo(**place, version=__version__, app="shop:app", started=now_ms(), at=now_ms(), release=release)
