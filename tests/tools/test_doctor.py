@@ -153,12 +153,12 @@ def test_what_can_not_be_asked_for_is_told_and_the_rest_looked_at() -> None:
         def ledger(self) -> object:
             raise BrokerBusy("still")
 
-        gate = flows = schedules = ledger
+        gate = flows = schedules = paused_tasks = ledger
 
     looked = gather(Broken(), [], tasks=None, version="1")  # type: ignore[arg-type]  # as far as it is asked
 
-    assert looked.troubles == ["still", "others have it", *["still"] * 4]  # the workers are asked first
-    assert names(looked) == ["unreadable"] * 6
+    assert looked.troubles == ["still", "others have it", *["still"] * 5]  # the workers are asked first
+    assert names(looked) == ["unreadable"] * 7
 
 
 def test_numbers_have_their_noun() -> None:
