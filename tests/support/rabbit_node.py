@@ -34,6 +34,8 @@ _WITHOUT_PROC = "vm_memory_calculation_strategy = allocated\ntotal_memory_availa
 #: Several nodes share a machine. By default each would bind its busiest thread to the same core.
 #: The last two flags save wake-ups and garbage collections.
 _SMALL_VM = "+S 1:1 +SDio 2 +stbt u +P 65536 +IOs false +hms 2586"
+#: An Erlang VM that spins gives its turns away, and hardly advances on a busy machine. The server sets these itself.
+_NO_SPINNING = "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none"
 #: Queues that tests may leave behind. Each costs the node work while it is idle, and at each restart.
 _MOST_QUEUES = 150
 #: How many processes on one machine can have ports of their own.
@@ -213,8 +215,9 @@ class Node:
             env=self._environment(),
             capture_output=True,
             text=True,
-            timeout=60,
+            timeout=2 * _READY_WITHIN,
             check=False,
+            start_new_session=True,  # Linux shares the processors by session, and this one is crowded
         )
         if ran.returncode:
             raise RuntimeError(f"rabbitmqctl {' '.join(arguments)} failed: {ran.stdout}{ran.stderr}")
@@ -365,7 +368,7 @@ class Node:
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
                 f"{self._vm_flags} -kernel inet_dist_use_interface {{127,0,0,1}} {no_epmd}"
             ),
-            "RABBITMQ_CTL_ERL_ARGS": f"{no_epmd} -dist_listen false",
+            "RABBITMQ_CTL_ERL_ARGS": f"{_NO_SPINNING} {no_epmd} -dist_listen false",
         }
 
     def _preloading(self) -> dict[str, str]:
