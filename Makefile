@@ -10,7 +10,7 @@ BIN := $(VENV)/bin
 PYTEST := tools/in_memory $(BIN)/python -m pytest
 # Most tests wait for servers and workers, so several run at a time; each process has servers of its own.
 # A file stays in one process, so that its browser or cluster starts once.
-PROCESSES := 7
+PROCESSES := 5
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
