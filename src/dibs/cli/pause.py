@@ -30,7 +30,7 @@ jobs continue, and producers can still enqueue. The pause survives restarts of
 workers and the broker, until you run dibs resume
 
 The jobs of a paused task count as delayed. They use no attempt and no slot, and
-the other tasks of their queue run. Workers of dibs 0.2 ignore a paused task.
+the other tasks of their queue run.
 """
 _RESUME = """\
 Let workers start the jobs of these queues, or of one task, again. On RabbitMQ,
