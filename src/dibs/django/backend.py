@@ -41,7 +41,7 @@ class _Queues(set[str]):
 
 
 class DibsBackend(BaseTaskBackend):
-    """Stores Django's tasks in SQLite or RabbitMQ. `manage.py dibs worker` runs them."""
+    """Stores Django's tasks in SQLite, PostgreSQL or RabbitMQ. `manage.py dibs worker` runs them."""
 
     supports_defer = True
     supports_async_task = True

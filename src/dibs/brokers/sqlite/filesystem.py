@@ -70,7 +70,7 @@ def check_filesystem(path: Path) -> None:
     if is_shared(kind):
         raise StoreUnusable(
             f"{path.parent} is on a {kind} file system, where SQLite can corrupt a database that several processes "
-            f"write. {_HOST_FOLDERS.get(kind, _ANY_FOLDER)}, use RabbitMQ (amqp://…) for several machines, or add "
+            f"write. {_HOST_FOLDERS.get(kind, _ANY_FOLDER)}, use PostgreSQL or RabbitMQ for several machines, or add "
             "?unsafe_fs=1 if only one kernel ever sees it."
         )
 

@@ -67,7 +67,7 @@ def _place(store: StoreFacts) -> Iterator[Finding]:
             + (", and the URL allows this (unsafe_fs=1)." if store.is_allowed else "."),
             why="SQLite's shared memory does not work over a network or in a folder that a virtual machine shares "
             "with its host, so writes from both sides corrupt the database.",
-            mend="move the file to a local disk (in Docker a named volume), or switch to RabbitMQ",
+            mend="move the file to a local disk (in Docker a named volume), or switch to PostgreSQL or RabbitMQ",
         )
     if store.files and store.free_bytes < _NARROW:
         is_full = store.free_bytes < _FULL
