@@ -78,7 +78,7 @@ def test_a_queue_whose_worker_is_busy_is_not_said_to_have_nobody(
     with urllib.request.urlopen(address[0], timeout=20) as answer:
         metrics = answer.read().decode()
     assert "no consumer" not in seen
-    assert len(re.findall(r"^(?:fragile|mail) .* 1$", seen, re.MULTILINE)) == 2
+    assert len(re.findall(r"^(?:fragile|mail) .* 1(?:  [a-z].*)?$", seen, re.MULTILINE)) == 2
     assert len(re.findall(r"^dibs_queue_consumers{.*} 1$", metrics, re.MULTILINE)) == 2
 
 
