@@ -1,15 +1,20 @@
 """Writes inside `atomic()`, with the options `on_commit` and `database`."""
 
 import ast
+import inspect
 from pathlib import Path
 
 import pytest
+
+from dibs.brokers.contract import Broker
+from dibs.client.deferred import DeferredBroker
 
 SHARED = "backend['OPTIONS'] = {'database': 'default'}\ndatabase['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"
 ON_COMMIT = "backend['OPTIONS'] = {'on_commit': True}"
 BEFORE = {
     "schedules": {"paused": False, "removed": False, "resumed": True},
     "paused": ["resumed"],
+    "paused_tasks": ["shop.resumed"],
     "dead": ["dropped", "replayed"],
     "ready": {"purged": 1},
     "is_cancelled": False,
@@ -18,6 +23,7 @@ BEFORE = {
 AFTER = {
     "schedules": {"added": False, "paused": True, "resumed": False},
     "paused": ["paused"],
+    "paused_tasks": ["shop.paused"],
     "dead": [],
     "ready": {"default": 1, "plain": 1, "purged": 1, "replayed": 1},
     "is_cancelled": True,
@@ -53,6 +59,39 @@ def test_so_do_the_async_forms_and_the_writes_to_a_shared_file(project, settings
     project.configure(settings)
 
     assert write_everything(project, is_async=is_async) == [ANSWERS, BEFORE, ANSWERS]
+
+
+def test_each_method_of_a_broker_is_deferred_or_need_not_be():
+    methods = {name: each for name, each in vars(Broker).items() if inspect.isfunction(each) and name[0] != "_"}
+    deferred = methods.keys() & vars(DeferredBroker).keys()
+
+    reads = {"queues", "dead", "each_dead", "dead_causes", "paused_tasks", "check_storage", "examine"}
+    assert methods.keys() - deferred == {*reads, "declare", "send_in", "consume", "close"}
+    for name in deferred:
+        assert inspect.signature(getattr(DeferredBroker, name)) == inspect.signature(methods[name])
+
+
+def test_an_early_retry_follows_the_commit(project):
+    project.configure(SHARED)
+
+    found = project.shell("""
+        from django.db import transaction
+        from dibs import Retry
+        from dibs.django import app
+        @app.task(name="later", retries=1)
+        def later():
+            raise Retry(delay=3600)
+        job, found = later.enqueue(), []
+        app.drain()
+        for must_fail in (True, False):
+            with transaction.atomic():
+                found.append(app.control.retry(all=True))
+                transaction.set_rollback(must_fail)
+            found.append(job.status())
+        print(found)
+    """)
+
+    assert ast.literal_eval(found) == [1, "delayed", 1, "ready"]
 
 
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
@@ -123,7 +162,7 @@ def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write
             print(len(attempts), [record.args[0] for record in log.buffer])
     """)
 
-    assert found == "1 ['first', 'second', 'pause default']"
+    assert found == "1 ['first', 'second', 'pause default', 'audit pause']"
 
 
 def test_the_transaction_of_a_test_case_delays_only_enqueues(project):

@@ -7,7 +7,7 @@ waiting changes of schedules, but no other waiting write.
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -20,6 +20,7 @@ from dibs.schedules.records import Record
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
+    from dibs.model.pauses import PausedTask
 
 T = TypeVar("T")
 
@@ -96,10 +97,10 @@ class DeferredBroker:
             self._transaction.defer(lambda: self._declared().cancel(known), f"cancel {' '.join(known)}")
         return answers
 
-    def replay(self, queue: str, selection: Selection = EVERY) -> int:
+    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
         """Requeue dead letters after the commit, and return the number that match now."""
         count = sum(1 for _ in self._reader().dead_causes(queue, selection))
-        self._transaction.defer(lambda: self._declared().replay(queue, selection), f"replay {queue}")
+        self._transaction.defer(lambda: self._declared().replay(queue, selection, starts=starts), f"replay {queue}")
         return count
 
     def drop(self, queue: str, selection: Selection) -> int:
@@ -125,6 +126,21 @@ class DeferredBroker:
     def resume(self, queue: str) -> None:
         """Resume a queue after the commit."""
         self._transaction.defer(lambda: self._declared().resume(queue), f"resume {queue}")
+
+    def pause_task(self, pause: PausedTask) -> None:
+        """Pause a task after the commit."""
+        self._transaction.defer(lambda: self._declared().pause_task(pause), f"pause {pause.task}")
+
+    def resume_task(self, task: str) -> None:
+        """Resume a task after the commit."""
+        self._transaction.defer(lambda: self._declared().resume_task(task), f"resume {task}")
+
+    def retry(self, ids: Sequence[str]) -> int:
+        """End the delay of these jobs after the commit, and return their number."""
+        if not ids:
+            return self._broker.retry(ids)  # it writes nothing, and a broker that cannot retry refuses it
+        self._transaction.defer(lambda: self._declared().retry(ids), f"retry {len(ids)} jobs")
+        return len(ids)
 
     def record_action(self, record: AuditRecord) -> None:
         """Record an action after the commit, so that a rollback forgets both."""

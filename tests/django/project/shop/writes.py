@@ -23,6 +23,9 @@ def prepare():
     double.using(queue="purged").enqueue(100)
     double.using(queue="cancelled", id="unwanted").enqueue(200)
     app.control.pause("resumed")
+    for name in ("shop.paused", "shop.resumed"):
+        app.task(name=name)(lambda: None)
+    app.control.pause_task("shop.resumed")
     for name in ("removed", "paused", "resumed"):
         app.schedules.put(name, RULE, double.prepare(0))
     app.schedules.pause("resumed")
@@ -49,6 +52,8 @@ def write(*, is_async, must_fail):
         answers += [control("replay", queue="replayed"), control("drop", queue="dropped")]
         control("pause", "paused")
         control("resume", "resumed")
+        control("pause_task", "shop.paused")
+        control("resume_task", "shop.resumed")
         app.broker.gate.override("printer", 3)
         call(double.using(queue="purged"), "enqueue", 2)
         transaction.set_rollback(must_fail)
@@ -60,6 +65,7 @@ def state():
     return {
         "schedules": {each.name: each.is_paused for each in app.schedules},
         "paused": [each.name for each in queues if each.is_paused],
+        "paused_tasks": [each.task for each in app.control.paused_tasks()],
         "dead": [each.name for each in queues if each.dead],
         "ready": {each.name: each.ready for each in queues if each.ready and each.name != "cancelled"},
         "is_cancelled": (job := app.job("unwanted").info()).status == "cancelled" or bool(job.cancel_asked),
