@@ -56,7 +56,7 @@ class Shop:
 @pytest.fixture
 def shop(world, monkeypatch):
     monkeypatch.setattr(rabbit_consumer, "_PAUSE_DELAY", 0.25)
-    made = Shop(world.url)
+    made = Shop(world.url, namespace=getattr(world, "namespace", ""))
     yield made
     made.app.close()
 

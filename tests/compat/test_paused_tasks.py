@@ -9,7 +9,7 @@ from tests.support.waiting import until
 
 OLD_APP = """
 import dibs
-app = dibs.Dibs()
+app = dibs.Dibs(namespace={!r})
 app.task(name="plain")(lambda: "old")
 app.task(name="limited", limit=dibs.Limit("one", running=1))(lambda: "old")
 """
@@ -17,9 +17,10 @@ app.task(name="limited", limit=dibs.Limit("one", running=1))(lambda: "old")
 
 def test_the_released_version_runs_the_jobs_of_a_paused_task(shared_world, tmp_path, monkeypatch):
     monkeypatch.setattr(delays, "LONGEST", 0.05)
-    (tmp_path / "released.py").write_text(OLD_APP)
+    namespace = getattr(shared_world, "namespace", "")
+    (tmp_path / "released.py").write_text(OLD_APP.format(namespace))
     old = Version("old", tmp_path, {"DIBS_URL": shared_world.url, "PYTHONPATH": str(tmp_path)}, "0.2.0")
-    with closing(Dibs(shared_world.url)) as app:
+    with closing(Dibs(shared_world.url, namespace=namespace)) as app:
         plain = app.task(name="plain")(lambda: "new")
         limited = app.task(name="limited", limit=Limit("one", running=1))(lambda: "new")
         jobs = [plain.enqueue(), limited.enqueue()]
