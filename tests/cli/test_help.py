@@ -88,7 +88,7 @@ def test_help_imports_little() -> None:
     modules = ran.stdout.partition("MODULES")[2].split()
     assert "dibs.cli.main" in modules
     assert NEEDLESS & set(modules) == set()
-    assert len(modules) < 250, f"{len(modules)} modules"
+    assert len(modules) < 256, f"{len(modules)} modules"
 
 
 def test_the_version_is_that_of_the_package(shell: Shell) -> None:

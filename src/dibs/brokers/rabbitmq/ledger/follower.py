@@ -157,6 +157,8 @@ class Follower:
         self._trouble = None
         end = await self._explained(self._find_end(connection))
         with self._writing():
+            if self._index is not None and not self._claim.is_held():  # the file may now be another version's
+                self._step_down()
             if self._index is None and self._claim.take():
                 self._index = Index(self.path, identity_of(self._address, self._name))
             if self._index is not None:
@@ -360,7 +362,8 @@ class _Changed(Exception):
 
 def _is_damage(error: sqlite3.Error) -> bool:
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # without one: somebody has removed the file
-    return code & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+    is_of_older_version = str(error).startswith("no such table")
+    return is_of_older_version or code & 0xFF in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 
 def _look(path: Path) -> sqlite3.Connection:
