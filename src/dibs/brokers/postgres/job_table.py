@@ -147,7 +147,7 @@ WITH call AS (
     WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = 3 FOR UPDATE) RETURNING seq, id)
 UPDATE dibs_states AS job SET seq = call.seq, state = 0, lane = dibs_lane_1(priority), xid = pg_current_xact_id(),
     returns = 0, last_call = 0, due = ?1, started = NULL, ended = NULL, worker = NULL, reason = NULL,
-    death_error = NULL
+    death_error = NULL, error_group = NULL
 FROM call WHERE job.seq = ?2 RETURNING id
 """
 _DROP = _DELETE.format("seq = ANY(?) AND +state = 3")

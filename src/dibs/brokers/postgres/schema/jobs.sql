@@ -38,6 +38,7 @@ CREATE TABLE dibs_states (
     worker      text,                           -- host:pid, of the last run
     reason      text,                           -- the dead only
     death_error text,                           -- the dead only
+    error_group text COLLATE "C",               -- the dead only; NULL if a move has stored it
     keys        text,                           -- these two of a unique or limited job; see gate.sql
     unique_key  text COLLATE "C"
 ) WITH (
@@ -49,7 +50,7 @@ CREATE INDEX dibs_delayed ON dibs_states (queue, due, seq) WHERE state = 1;
 -- The number is the year 3000, which is added to the `due` of a parked job.
 CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1 AND due < 32503680000000;
 CREATE INDEX dibs_running ON dibs_states (receipt) WHERE state = 2;
-CREATE INDEX dibs_dead ON dibs_states (queue, ended, seq) WHERE state = 3;
+CREATE INDEX dibs_dead ON dibs_states (queue, ended, seq) INCLUDE (error_group) WHERE state = 3;
 
 -- The done and cancelled jobs that are still kept.
 CREATE TABLE dibs_finished (
@@ -80,14 +81,14 @@ CREATE TABLE dibs_bodies (
 CREATE VIEW dibs_jobs AS
 SELECT seq, id, queue, state, priority, due, expires, receipt, returns, attempt, crashes, suspect, enqueued,
        unknown_since, keep, private, started, ended, worker, task, content_type, headers, properties, error, reason,
-       death_error, note, result, body, lane, xid
+       death_error, note, result, body, lane, xid, error_group
 FROM (
     SELECT seq, queue, state, priority, due, receipt, returns, keep, started, ended, worker, reason, death_error,
-           NULL::text AS note, NULL::bytea AS result, lane, xid
+           NULL::text AS note, NULL::bytea AS result, lane, xid, error_group
     FROM dibs_states
     UNION ALL
     SELECT seq, queue, state, priority, due, NULL::bigint, returns, keep, started, ended, worker, NULL::text,
-           NULL::text, note, result, NULL::smallint, NULL::xid8
+           NULL::text, note, result, NULL::smallint, NULL::xid8, NULL::text COLLATE "C"
     FROM dibs_finished
 ) AS states LEFT JOIN dibs_calls USING (seq);
 
