@@ -383,13 +383,15 @@ class JobTable:
         ]
         return {job_id: queue for cursor in cursors for job_id, queue in cursor.fetchall()}
 
-    def replay(self, connection: Connection, places: Iterable[Place]) -> list[str]:
+    def replay(self, connection: Connection, places: Sequence[Place]) -> list[str]:
         """Make the dead letters among these ready, and return their ids."""
         now = now_ms()
+        pruning.forget_letters(connection, [seq for seq, _ in places])
         return [job_id for seq, job_id in places if connection.execute(_REPLAY, (now, seq, job_id)).rowcount]
 
-    def drop(self, connection: Connection, places: Iterable[Place]) -> list[str]:
+    def drop(self, connection: Connection, places: Sequence[Place]) -> list[str]:
         """Delete the dead letters among these, and return their ids."""
+        pruning.forget_letters(connection, [seq for seq, _ in places])
         return [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
 
     def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
@@ -402,7 +404,9 @@ class JobTable:
 
     def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
         """Delete those of these jobs that are held for a move."""
-        return list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
+        moved = list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
+        pruning.forget_letters(connection, [job.seq for job in moved])
+        return moved
 
     def has_forgettable(self, connection: Connection) -> bool:
         """Tell whether `prune` would delete a job."""

@@ -317,7 +317,6 @@ class Transaction:
             dues = [(next(starts) + self._jobs.skew, [job_id]) for job_id in ids]
             self._jobs.reschedule(self._connection, "spread", dues)
         pruning.forget_notes(self._connection, ids)
-        pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._line_up([queue] * len(ids), ids, origin="death")
         self._advance(self._flows().replay(ids))
         return len(ids)
@@ -326,7 +325,6 @@ class Transaction:
         """Delete dead letters, and return their number. They ended when they died."""
         self._jobs.lock_flows(self._connection, None)
         ids = self._jobs.drop(self._connection, places)
-        pruning.forget_letters(self._connection, [seq for seq, _ in places])
         self._end([], deleted=ids)
         self._advance(self._flows().drop(ids))
         return len(ids)
@@ -364,7 +362,6 @@ class Transaction:
     def delete_moved(self, seqs: Sequence[int]) -> tuple[int, list[str]]:
         """Delete jobs that another broker has stored. Return their number, and the ids with a cancel request."""
         moved = self._jobs.delete_moved(self._connection, seqs)
-        pruning.forget_letters(self._connection, [job.seq for job in moved])
         ids = [job.id for job in moved]
         self._end(_events([job for job in moved if not rows.was_dead(job.receipt or 0)], "moved"), deleted=ids)
         return len(ids), list(self._apply_cancels(ids))
