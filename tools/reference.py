@@ -32,6 +32,7 @@ _MAIN = ("Dibs", "TaskOptions", "Task", "Job", "current_job", "CurrentJob")
 #: Public, but not imported from `dibs` itself.
 _ELSEWHERE = (
     "dibs.dashboard.dashboard",
+    "dibs.django.database_url",
     "dibs.django.get_app",
     "dibs.django.task_options",
     "dibs.otel.instrument",
@@ -46,7 +47,7 @@ _INTERNAL = {
     "Message": {"after_crash", "after_failure"},
 }
 #: Classes with an `__init__` that only dibs calls.
-_RETURNED = {"Task", "Job", "CurrentJob", "JobCall", "Control"}
+_RETURNED = {"Task", "Job", "CurrentJob", "JobCall", "Control", "Schedules"}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 

@@ -465,9 +465,10 @@ class Dibs:
             limit: the most jobs to return.
             after: `next` of the previous page, with the same filters.
             timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
-            filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `tags` (a dict;
-                a value that ends in `*` is a prefix), and `since` and `until` (enqueued, started or ended between
-                them; each is an aware datetime, or an age as seconds or a timedelta).
+            filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `error` (the id
+                of a group of errors), `tags` (a dict; a value that ends in `*` is a prefix), and `since` and `until`
+                (enqueued, started or ended between them; each is an aware datetime, or an age as seconds or a
+                timedelta).
 
         Raises:
             BadOption: a filter, the limit or the cursor is invalid.
@@ -563,7 +564,8 @@ class Dibs:
 
         Args:
             url: None reconnects to the same broker.
-            may_create: whether to create a missing SQLite file. By default, a file that a URL names is created.
+            may_create: whether to create a missing SQLite file or PostgreSQL schema. By default, one that a URL names
+                is created.
             patience: lowers `handover_timeout` to this many seconds.
         """
         self._connection.use(url, may_create=may_create, timeout=patience)

@@ -22,7 +22,7 @@
         ├── BrokerBusy          reachable, but would not take it in time: nothing was stored
         ├── HandoverUncertain   it may or may not be stored: enqueue again with the same ids
         ├── AccessRefused       login, virtual host or permission refused
-        ├── StoreUnusable       the database file can't be used as it is
+        ├── StoreUnusable       the database can't be used as it is
         │   └── StoreGone       the open file was removed, replaced or migrated
         ├── QueueMismatch       the queue exists in a form that can't be used
         ├── MessageTooLarge     the body or the headers are over a limit

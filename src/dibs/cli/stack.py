@@ -1,4 +1,4 @@
-"""`dibs stack`: show where a running job stands."""
+"""`dibs stack`: show the Python stack of a running job."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ JSON output (times are in UTC):
 def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the command to the command line."""
     parser = commands.add_parser(
-        "stack", help="show the line on which a running job stands", description=_DESCRIPTION, epilog=_EPILOG
+        "stack", help="show the Python stack of a running job", description=_DESCRIPTION, epilog=_EPILOG
     )
     parser.add_argument("id", metavar="ID", help="the job id")
     add_broker(parser)

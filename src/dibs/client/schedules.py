@@ -87,7 +87,7 @@ class Schedules:
         self._change(Put(name, definition, now_ms()))
 
     def pause(self, name: str) -> None:
-        """Stop a schedule's ticks until `resume`, also over deployments. Raises `UnknownSchedule`."""
+        """Stop a schedule's ticks until `resume`. The pause survives deployments. Raises `UnknownSchedule`."""
         self._change(SetPaused(_check_name(name), is_paused=True, at=now_ms()))
         self._record("pause-schedule", name)
 

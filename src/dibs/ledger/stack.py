@@ -21,7 +21,7 @@ class StackFrame(msgspec.Struct, frozen=True):
 
 
 class JobStack(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a job stands, or why that is unknown."""
+    """The Python stack of a running job, or the reason why there is none."""
 
     id: str
     task: str | None = None
