@@ -21,6 +21,9 @@ MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_mode
 RANDOM_KILLS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py
 CHAOS := $(MODELS) $(RANDOM_KILLS) $(addprefix tests/crash/test_,moving_killed.py schedules.py bad_messages.py \
 	broken_rabbitmq.py broker_deaths.py)
+# These take minutes each. They run with the chaos tests, so that `make test` stays within 20 minutes.
+LONG := tests/test_bench.py tests/night tests/brokers/rabbitmq/test_dead.py \
+	$(addprefix tests/crash/test_,moving.py cancelling.py) $(addprefix tests/tools/doctor/test_,server.py advice.py)
 # These ask nothing of a server that the other conformance tests do not, so they run on the system's releases only.
 RULES := $(MODELS) $(addprefix tests/conformance/test_,combining_tags.py gate_deployments.py hooks.py numpy.py \
 	schedule_deployments.py)
@@ -58,10 +61,10 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
-		--ignore $(PROOF) --ignore tests/platforms $(addprefix --ignore ,$(CHAOS)) $(ARGS)
+		--ignore $(PROOF) --ignore tests/platforms $(addprefix --ignore ,$(CHAOS) $(LONG)) $(ARGS)
 
-test-chaos: system $(VENV)/.installed-dev ## Run the long tests with random calls, and with killed or broken servers
-	$(PYTEST) $(MANY) $(CHAOS) $(ARGS)
+test-chaos: system $(VENV)/.installed-dev ## Run the long tests: random calls, killed or broken servers, moves and bench/
+	$(PYTEST) $(MANY) $(CHAOS) $(LONG) $(ARGS)
 
 test-compat: system $(VENV)/.installed-dev ## Test upgrade and rollback with each released version
 	@tools/releases dibs-0.1.0
