@@ -2,9 +2,11 @@
 #
 #   PYTHON=/path/to/python make …    choose the interpreter for .venv
 #   make test ARGS="-k fair -x"      hand arguments to pytest
+#   make dist REPOSITORY=URL         let the links in the packages' description lead to this repository on GitHub
 
 PYTHON ?=
 ARGS ?=
+REPOSITORY ?=
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := tools/in_memory $(BIN)/python -m pytest
@@ -16,6 +18,8 @@ QUICK := -q -n 3 --dist worksteal --quick
 NEWEST_PYTHON := python-3.14
 NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest
 OLDER_SENTRY := sentry-2.78.0
+TWINE := twine-7.0.0
+UV := uv-0.13.15
 CLUSTER := tests/crash/test_rabbit_cluster.py
 MODELS := $(addprefix tests/conformance/test_,model.py gate_model.py pacing_model.py)
 RANDOM_KILLS := tests/crash/test_chaos.py tests/crash/test_flow_chaos.py
@@ -48,7 +52,7 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-macos test-wine wine check lint types docs reference bench format system clean
+.PHONY: help demo quick test test-chaos releases test-compat test-python test-django test-sentry test-postgres test-releases test-failover test-macos test-wine test-package wine check lint types docs dist reference bench format system clean
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 24
@@ -61,7 +65,7 @@ quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or brow
 
 test: system $(VENV)/.installed-dev ## Run the tests on memory, SQLite, PostgreSQL and RabbitMQ (sets up .venv and the system first)
 	$(PYTEST) $(MANY) --ignore tests/compat --ignore tests/types --ignore tests/django/newest --ignore $(CLUSTER) \
-		--ignore $(PROOF) --ignore tests/platforms $(addprefix --ignore ,$(CHAOS) $(LONG)) $(ARGS)
+		--ignore $(PROOF) --ignore tests/platforms --ignore tests/package $(addprefix --ignore ,$(CHAOS) $(LONG)) $(ARGS)
 
 test-chaos: system $(VENV)/.installed-dev ## Run the long tests: random calls, killed or broken servers, moves and bench/
 	$(PYTEST) $(MANY) $(CHAOS) $(LONG) $(ARGS)
@@ -106,6 +110,11 @@ test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imi
 test-wine: system wine ## Run the platform tests with Python for Windows, under Wine (needs micromamba)
 	$(WITH_SERVERS) tools/on wine $(PLATFORM_TESTS) $(ARGS)
 
+test-package: dist ## Check both distributions with twine, and run the first job from each with pip and uv
+	@tools/releases $(TWINE)
+	@tools/releases $(UV)
+	PATH="$(CURDIR)/.releases/$(TWINE)/bin:$(CURDIR)/.releases/$(UV)/bin:$$PATH" $(PYTEST) -q tests/package $(ARGS)
+
 wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micromamba)
 	@tools/setup wine
 	@tools/releases windows-3.11
@@ -129,10 +138,14 @@ types: $(VENV)/.installed-dev ## Check types with mypy (strict; for Linux, macOS
 docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
+dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into dist, from the files in git
+	rm -rf dist
+	$(BIN)/python -m tools.dist dist $(addprefix --repository ,$(REPOSITORY))
+
 reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
 	$(BIN)/python -m tools.reference
 
-bench: system $(VENV)/.installed ## Benchmark dibs and other queues, and write the benchmarks page (over an hour)
+bench: system $(VENV)/.installed ## Benchmark dibs and other queues, and write the benchmarks page (half an hour)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
 
 format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix

@@ -5,46 +5,17 @@ import shlex
 import shutil
 import sys
 import tomllib
-import venv
-from importlib.metadata import distribution
 
 import pytest
-from packaging.requirements import Requirement
 
 from dibs.text.extras import REQUIREMENTS, install_command
-from tests.docs.reader import DOCS, PAGES, ROOT, Reader, blocks, name_of
-
-
-def lend(name, environment):
-    """Make an installed package and its dependencies available in another environment."""
-    [packages] = environment.glob("lib/*/site-packages")
-    package = distribution(name)
-    for top in {file.parts[0] for file in package.files} - {"__pycache__"}:
-        if not (packages / top).exists():
-            (packages / top).symlink_to(package.locate_file(top))
-    for needed in map(Requirement, package.requires or ()):
-        if not needed.marker or needed.marker.evaluate({"extra": ""}):
-            lend(needed.name, environment)
-
-
-def shell(directory, environment):
-    directory.mkdir()
-    reader = Reader(directory, environment / "bin" / "python")
-    del reader.environment["DIBS_URL"]
-    # pip reads "0" as: build without isolation.
-    reader.environment |= {"PYTHONWARNINGS": "", "PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0"}
-    return reader
+from tests.docs.reader import DOCS, PAGES, ROOT, blocks, name_of
+from tests.support.environments import create_environment, lend, shell
 
 
 @pytest.fixture
 def environment(tmp_path):
-    path = tmp_path / "an environment"
-    venv.create(path, symlinks=True)
-    for name in ("pip", "hatchling", "msgspec"):
-        lend(name, path)
-    (path / "bin" / "pip").write_text('#!/bin/sh\nexec python -m pip "$@"\n')
-    (path / "bin" / "pip").chmod(0o755)
-    return path
+    return create_environment(tmp_path / "an environment")
 
 
 @pytest.fixture
