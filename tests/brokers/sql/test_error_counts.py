@@ -76,15 +76,26 @@ def test_beyond_the_limit_a_group_replaces_a_quiet_one_or_is_counted_without_a_n
     assert (found.ungrouped, count_rows(broker, "dibs_errors")) == (3, 2)
 
 
-def test_letters_of_an_older_version_are_counted_and_selected_with_the_others(broker):
+@pytest.mark.parametrize(
+    ("broker", "grouped", "ungrouping"),
+    [
+        # An older version has replayed them, and recorded their next deaths.
+        ("memory", "dibs_letters", "UPDATE dibs_letters SET died = 1, error_group = 'stale'"),
+        # A move has stored them.
+        ("postgres", "dibs_states WHERE error_group IS NOT NULL", "UPDATE dibs_states SET error_group = NULL"),
+    ],
+    indirect=["broker"],
+    ids=["memory", "postgres"],
+)
+def test_letters_without_a_stored_group_are_counted_and_selected_with_the_others(broker, grouped, ungrouping):
     now = now_ms()
     old = die(broker, ["KeyError: 1", "OSError: 2"], now - HOUR)
-    until(lambda: count_rows(broker, "dibs_letters") == 2)
-    # The older version has replayed them, and recorded their next deaths.
-    write(broker, lambda connection: connection.execute("UPDATE dibs_letters SET died = 1, error_group = 'stale'"))
+    until(lambda: count_rows(broker, grouped) == 2)
+    write(broker, lambda connection: connection.execute(ungrouping))
+    left = count_rows(broker, grouped)
     write(broker, lambda connection: error_counts.forget(connection, now + 32 * DAY))
     new = die(broker, ["KeyError: 3"], now)
-    until(lambda: count_rows(broker, "dibs_letters") == 3)
+    until(lambda: count_rows(broker, grouped) == left + 1)
 
     key, other = report(broker).groups
 
@@ -92,7 +103,7 @@ def test_letters_of_an_older_version_are_counted_and_selected_with_the_others(br
     assert (other.dead, other.letters, other.job, other.message) == (1, 1, old[1], "OSError: 2")
     assert listed(broker, key.id) == {old[0], *new}
     assert (broker.replay("a", Selection(error=key.id)), broker.drop("a", Selection(error=other.id))) == (2, 1)
-    assert count_rows(broker, "dibs_letters") == 0
+    assert count_rows(broker, grouped) == 0
 
 
 def test_each_namespace_has_its_own_counts_and_examples(postgres_world):

@@ -40,13 +40,13 @@ CASE WHEN :tags > 0 THEN {queries.HEADERS} END,
 task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {queries.LETTER_ERROR} END
 """
 # Served by dibs_dead, in its order.
-_RANGE = f"""
+RANGE = f"""
 FROM dibs_jobs WHERE state = 3 AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
 AND +seq <= :last AND (CAST(:error AS TEXT) IS NULL OR coalesce({queries.LETTER_GROUP}, :error) = :error)
 ORDER BY ended, seq LIMIT :limit
 """
-WINDOW = f"SELECT {_CANDIDATE} {_RANGE}"
-CAUSES = f"SELECT {_CANDIDATE}, {queries.LETTER_ERROR} {_RANGE}"
+WINDOW = f"SELECT {_CANDIDATE} {RANGE}"
+CAUSES = f"SELECT {_CANDIDATE}, {queries.LETTER_ERROR} {RANGE}"
 # Served by the index of the ids; the expressions rule out a scan of all dead letters.
 NAMED = f"""
 SELECT {_CANDIDATE} FROM dibs_jobs

@@ -2,6 +2,7 @@
 
 The table is only a shortcut. A letter that an older version or a move has stored has no row, and its group is
 computed from its error. A row counts only while its time is that of the job's death. Begins no transaction.
+PostgreSQL keeps the group in the job's own row, and replaces these statements.
 """
 
 from __future__ import annotations
@@ -22,16 +23,17 @@ _AT_ONCE = 1000
 #: Beyond every time and `seq`.
 _END = 2**63 - 1
 
-_ADD = """
+ADD = """
 INSERT INTO dibs_letters (letter, died, error_group) VALUES (?, ?, ?)
 ON CONFLICT (letter) DO UPDATE SET died = excluded.died, error_group = excluded.error_group
 """
+JOIN_GROUPS = "LEFT JOIN dibs_letters ON letter = seq AND died = ended"
 # These three are served by dibs_dead.
 _IN_RANGE = "FILTER (WHERE ended >= :since AND ended < :before)"
 COUNTS = f"""
 SELECT error_group, count(*), min(ended), max(ended), count(*) {_IN_RANGE}, min(ended) {_IN_RANGE},
        max(ended) {_IN_RANGE}
-FROM dibs_jobs LEFT JOIN dibs_letters ON letter = seq AND died = ended
+FROM dibs_jobs {JOIN_GROUPS}
 WHERE state = 3 AND queue = :queue GROUP BY error_group
 """  # noqa: S608 -- of constants
 _LETTER = f"SELECT ended, seq, id, task, coalesce(reason, ''), {LETTER_ERROR} FROM dibs_jobs"  # noqa: S608
@@ -76,7 +78,7 @@ class Letters(msgspec.Struct, gc=False):
 
 def add(connection: Connection, letters: Iterable[tuple[int, int, str]]) -> None:
     """Store each letter's `seq`, time of death and group."""
-    connection.executemany(_ADD, letters)
+    connection.executemany(ADD, letters)
 
 
 def count(connection: Connection, queues: Collection[str], since: int, before: int) -> list[Letters]:

@@ -176,7 +176,7 @@ _PLACES = (
     "SELECT seq FROM dibs_jobs WHERE state = 5 AND state >= 4 AND +seq < :before LIMIT :few",
 )
 # Served by dibs_dead, and by the primary key of dibs_letters.
-_PLACES_IN_GROUP = f"""
+PLACES_IN_GROUP = f"""
 SELECT seq FROM dibs_jobs WHERE state = 3 AND queue BETWEEN :low AND :high AND +seq < :before
 AND coalesce({LETTER_GROUP}, :error) = :error LIMIT :few
 """  # noqa: S608
@@ -454,7 +454,7 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
     if 0 in states:
         states.add(_DELAYED)  # their time may have come
     is_of_group = selection.error is not None
-    searches = [(_PLACES_IN_GROUP if is_of_group and state == _DEAD else _PLACES[state], wanted) for state in states]
+    searches = [(PLACES_IN_GROUP if is_of_group and state == _DEAD else _PLACES[state], wanted) for state in states]
     if _DELAYED not in states:
         marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
         searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks]

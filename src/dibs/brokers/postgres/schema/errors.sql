@@ -33,11 +33,3 @@ CREATE TABLE dibs_error_counts (
     id       text COLLATE "C" NOT NULL
 ) WITH (vacuum_truncate = off, fillfactor = 90);
 CREATE INDEX dibs_error_counts_in_order ON dibs_error_counts (span, start, queue, id);
-
--- The group of each dead letter.
-CREATE TABLE dibs_letters (
-    letter      bigint,  -- its seq
-    died        bigint NOT NULL,
-    error_group text COLLATE "C" NOT NULL,
-    PRIMARY KEY (letter) INCLUDE (died, error_group)
-) WITH (vacuum_truncate = off);

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dibs.brokers.postgres.binding import ByColumns
-from dibs.brokers.tables import error_counts
+from dibs.brokers.tables import error_counts, letters
 
 # Served by dibs_error_counts_in_order. The rows of one key add up, and there are as many as concurrent writers.
 # The first INSERT always conflicts, with a row that is locked already. It is an UPDATE that needs no join.
@@ -22,6 +22,8 @@ WITH found AS MATERIALIZED (
 INSERT INTO dibs_error_counts (span, start, queue, id, dead, retried, earliest, latest)
 SELECT span, start, queue, id, dead, retried, earliest, latest FROM found WHERE place IS NULL
 """)
+# Served by the primary key.
+_SET_GROUP = "UPDATE dibs_states SET error_group = ?3 WHERE seq = ?1"
 
 
 def _skipping_locked(statement: str) -> str:
@@ -31,6 +33,7 @@ def _skipping_locked(statement: str) -> str:
 
 
 REPLACED = {
+    letters.ADD: _SET_GROUP,
     error_counts.ADD: _ADD,
     error_counts.RENEW: _skipping_locked(error_counts.RENEW).replace("min(", "least(").replace("max(", "greatest("),
     error_counts.EVICT: _skipping_locked(error_counts.EVICT),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from dibs.brokers.sql import dead, moving, ownership
-from dibs.brokers.tables import history, queries, ready, tags
+from dibs.brokers.tables import history, letters, queries, ready, tags
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.ledger.statistics import Minute
@@ -44,6 +44,11 @@ ORDER BY lane DESC, xid, seq LIMIT ?3
 _NEXT_TO_MOVE = f"""
 {moving.CANDIDATES} WHERE state = 0 AND queue = ? AND {moving.IS_MOVABLE} ORDER BY lane DESC, xid, seq LIMIT ?
 """
+# Served by dibs_dead alone, and then by the primary keys. The wide rows of other groups' letters are never read.
+_DEAD_RANGE = f"""
+FROM dibs_jobs WHERE seq = ANY(ARRAY(SELECT seq {dead.RANGE.replace("dibs_jobs", "dibs_states")}))
+AND lane IS NOT NULL ORDER BY ended, seq
+"""
 
 _TOTALS = history.TOTALS | {"start": "minute", "queue": "substr(queue, length(:low) + 1)"}
 # Served by dibs_minutes_in_order. A minute of a queue may have many rows.
@@ -68,7 +73,7 @@ ON CONFLICT (minute, queue) WHERE depth IS NOT NULL DO UPDATE SET depth = exclud
 _FROM_STATES = """(
     SELECT * FROM (
         SELECT seq, queue, state, priority, due, receipt, returns, keep, started, ended, worker, reason, death_error,
-               note, result, lane, xid
+               note, result, lane, xid, error_group
         FROM dibs_jobs) AS states
     LEFT JOIN LATERAL (
         SELECT id, expires, attempt, crashes, suspect, enqueued, unknown_since, private, task, content_type, headers,
@@ -91,10 +96,16 @@ def _by_id(statement: str) -> str:
     return f"{before}true{after}".replace("dibs_jobs", _FROM_CALLS.format(condition))
 
 
+def _with_own_group(statement: str) -> str:
+    """Make a statement read a dead letter's group from its own row, or from dibs_dead alone."""
+    return statement.replace(queries.LETTER_GROUP, "error_group").replace(letters.JOIN_GROUPS, "")
+
+
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, tags.OF_JOBS, ready.DUE),
-    *(history.OVER, history.DEAD, history.DEAD_LAST, dead.WINDOW, dead.CAUSES, dead.SMALL_LETTERS),
+    *(history.OVER, history.DEAD, history.DEAD_LAST, dead.SMALL_LETTERS),
     *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.MARKED),
+    *(letters.WITHOUT_ROW, letters.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
@@ -102,10 +113,12 @@ _SELECTING_BY_ID = (
     moving.PARKED_AMONG,
 )
 
-REPLACED = {
+_OWN = {
+    **{statement: statement for statement in (queries.PLACES_IN_GROUP, letters.COUNTS, letters.LAST_AT_TIMES)},
     **{statement: _by_state(statement) for statement in _SELECTING_BY_STATE},
     **{statement: _by_id(statement) for statement in _SELECTING_BY_ID},
     **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
+    **{each: _by_state(each.replace(dead.RANGE, _DEAD_RANGE)) for each in (dead.WINDOW, dead.CAUSES)},
     queries.FITTING: _by_state(_FITTING),
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
@@ -115,3 +128,4 @@ REPLACED = {
     history.ADD_HOURS: _ADD_HOURS,
     history.SET_DEPTH: _SET_DEPTH,
 }
+REPLACED = {shared: _with_own_group(own) for shared, own in _OWN.items()}
