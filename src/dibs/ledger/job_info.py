@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+from collections.abc import Iterator
 from typing import Any, Literal
 
 import msgspec
@@ -33,12 +34,16 @@ def body_note(size: int) -> str:
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """The progress that a job has reported."""
+    """The progress that a job has reported. `dict(progress)` has its fields."""
 
     done: float
     #: None if the total is unknown.
     total: float | None = None
     note: str = ""
+
+    def __iter__(self) -> Iterator[tuple[str, float | str | None]]:
+        """Yield each field's name and value. FastAPI encodes an unknown class with `dict()`."""
+        return iter(msgspec.structs.asdict(self).items())
 
 
 class Note(msgspec.Struct, frozen=True):
