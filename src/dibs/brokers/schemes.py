@@ -180,7 +180,8 @@ SCHEMES: Mapping[str, Scheme] = {
         is_database=True,
     ),
     "postgresql": _POSTGRES,
-    "postgres": msgspec.structs.replace(_POSTGRES, examples=()),
+    # The last two are those of dj-database-url and django-environ.
+    **dict.fromkeys(("postgres", "postgis", "pgsql"), msgspec.structs.replace(_POSTGRES, examples=())),
     "amqp": _AMQP,
     "amqps": msgspec.structs.replace(
         _AMQP, examples=("amqps://…",), options=_AMQP_OPTIONS | {"cacert", "cert", "key"}, with_tls=None, port=5671

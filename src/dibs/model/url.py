@@ -9,7 +9,7 @@ import msgspec
 
 #: A login with a password, in a URL inside a text.
 _LOGIN = r"(://[^\s/:'\"]*):\S*@"
-_SERVER = r"(?:amqps?|postgres(?:ql)?(?:\+\w{1,20})?)://"
+_SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pgsql)(?:\+\w{1,20})?)://"
 #: As `_LOGIN`, for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
 _LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
 #: A secret among a URL's options. A quote ends it only at the end of a word.

@@ -20,6 +20,8 @@ SECRET = "s3cr3t"
         ("postgresql+psycopg2://h/db?schema=s&notify=off", {"host": "h", "dbname": "db"}),
         ("postgresql+asyncpg://h?ssl=true&prepared_statement_cache_size=0", {"host": "h", "sslmode": "require"}),
         ("postgresql://h?ssl=verify-full&pgbouncer=true", {"host": "h", "sslmode": "verify-full"}),
+        ("postgis://u@h/db", {"user": "u", "host": "h", "dbname": "db"}),
+        ("pgsql://h/db", {"host": "h", "dbname": "db"}),
         ("postgresql://", {}),
         ("postgresql://:5433/db", {"port": "5433", "dbname": "db"}),
         ("postgresql://a,[::1]:2,c", {"host": "a,::1,c", "port": ",2,"}),
@@ -58,6 +60,8 @@ def test_a_mistake_is_named(url, said):
     [
         f"postgresql://u:{SECRET}@h/db",
         f"postgresql+asyncpg://u:a {SECRET}@%2Frun/db",
+        f"postgis://u:a {SECRET}@h/db",
+        f"pgsql://u:a {SECRET}@h/db",
         f"postgres://u:12?{SECRET}@h/db",
         f"postgres://u:12/{SECRET}@h/db",
         f"postgres://u:a@h?{SECRET}@h/db?sslmode=require",
