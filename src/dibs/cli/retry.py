@@ -6,14 +6,15 @@ import argparse
 from typing import Any
 
 from dibs.cli.arguments import add_broker, add_json, add_terms, open_app, print_json
-from dibs.cli.filters import known_tasks, resolve_task, warn_if_unknown, warn_of_tags
+from dibs.cli.filters import add_error, known_tasks, resolve_task, warn_if_unknown, warn_of_tags
 from dibs.client.terms import parse_terms
 from dibs.errors import UsageError
 from dibs.text.commands import command
 
 _DESCRIPTION = """\
 Start the jobs that wait for a retry now, as after an outage has ended. Each
-keeps its attempt number. Select them by filters, or with --all.
+keeps its attempt number. Select them by filters, or with --all. --error refers
+to a job's last error.
 
 A job that was enqueued with a delay is not changed, nor is a job that waits
 for its paused task. For dead letters, use dibs dead replay
@@ -34,7 +35,7 @@ def add(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     add_terms(parser)
     parser.add_argument("-q", "--queue", metavar="QUEUE", help="only this queue")
     parser.add_argument("--task", metavar="TASK", help="only this task, by its full or short name")
-    parser.add_argument("--error", metavar="ID", help="only jobs whose last error is in this group of dibs errors")
+    add_error(parser)
     parser.add_argument("--all", action="store_true", help="every job that waits for a retry")
     add_broker(parser)
     add_json(parser)
