@@ -64,11 +64,8 @@ def forecast_queues(broker: Broker, status: StatusSnapshot) -> dict[str, Forecas
             minutes = broker.ledger.minutes(status.at - _BACK)
             arrivals = broker.ledger.arrivals(status.at - 3 * _THIRDS[0] - _SECOND)
         except LedgerUnavailable:
-            status = replace(status, no_ledger="")
-    return {
-        queue.name: evident[queue.name] or _evident(queue, status) or _measure(queue, status, minutes, arrivals)
-        for queue in status.queues
-    }
+            return {queue.name: evident[queue.name] or _unknown(queue, "no ledger") for queue in status.queues}
+    return {queue.name: evident[queue.name] or _measure(queue, status, minutes, arrivals) for queue in status.queues}
 
 
 def _evident(queue: QueueInfo, status: StatusSnapshot) -> Forecast | None:
