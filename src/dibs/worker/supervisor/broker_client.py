@@ -193,9 +193,9 @@ class BrokerClient:
 
     def lost(self) -> frozenset[object]:
         """Return the receipts of the held deliveries that the broker has taken back."""
-        if self._consumer is None:
+        if self._consumer is None or not (lost := self._consumer.lost()):
             return frozenset()
-        return frozenset(delivery.receipt for delivery in self._consumer.lost())
+        return frozenset(delivery.receipt for delivery in lost)
 
     def cancelled(self) -> frozenset[object]:
         """Return the receipts of the held deliveries that must be cancelled."""

@@ -143,6 +143,7 @@ class Child:
         #: Its runs that have a time limit, each with the deadline by which it must have ended or been reported as
         #: overdue.
         self.limited: dict[int, tuple[float, TimerStarted]] = {}
+        self._next_deadline = math.inf
         #: The runs that ignore their time limit.
         self.overdue: set[int] = set()
         #: The outcomes of runs that wait for their leftovers.
@@ -221,6 +222,17 @@ class Child:
         """Record the time by which a run with a time limit must have ended or been reported as overdue."""
         if began.number in self.running:
             self.limited[began.number] = deadline, began
+            self._next_deadline = min(self._next_deadline, deadline)
+
+    def next_deadline(self, now: float) -> float:
+        """Return a time before which no deadline in `limited` passes, apart from those of overdue runs.
+
+        The runs are searched only when that time has come, because there may be thousands.
+        """
+        if now >= self._next_deadline:
+            deadlines = (deadline for number, (deadline, _) in self.limited.items() if number not in self.overdue)
+            self._next_deadline = min(deadlines, default=math.inf)
+        return self._next_deadline
 
     def mark_overdue(self, number: int) -> None:
         """Record that a run ignores its time limit, and accept no more jobs."""

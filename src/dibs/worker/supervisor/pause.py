@@ -40,4 +40,4 @@ class RetryPause:
     @property
     def left(self) -> float | None:
         """The remaining seconds of the pause, or None if none is in progress."""
-        return max(0.0, self._end - time.monotonic()) if self.is_on and self._end is not None else None
+        return max(0.0, self._end - time.monotonic()) if self._end is not None and self.is_on else None

@@ -67,7 +67,19 @@ class Slots:
     @property
     def is_idle(self) -> bool:
         """Whether no job is held."""
-        return not self._suspects and not any(child.running for child in self.children)
+        for child in self.children:
+            if child.running:
+                return False
+        return not self._suspects
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether no executor must be started or stopped, and no suspect is held or expected."""
+        for child in self.children:
+            if child.is_retired or child.is_quarantine or child.worn_by:
+                return False
+        is_complete = len(self.children) == self._executors
+        return is_complete and not self._suspects and time.monotonic() >= self._kept_until
 
     @property
     def has_executor(self) -> bool:
@@ -77,8 +89,11 @@ class Slots:
     @property
     def free(self) -> int:
         """How many more deliveries fit. Waiting suspects reduce this only beyond one executor's number of slots."""
-        room = sum(child.room for child in self.children if _is_open(child))
-        return max(0, room - max(0, len(self._suspects) - self._slots))
+        room = 0
+        for child in self.children:
+            if _is_open(child):
+                room += child.room
+        return max(0, room - max(0, len(self._suspects) - self._slots)) if self._suspects else room
 
     def assign(self, deliveries: Iterable[Delivery]) -> list[Ended]:
         """Start deliveries in the least busy executors. A suspect waits for an executor of its own.
@@ -87,7 +102,7 @@ class Slots:
         """
         ended: list[Ended] = []
         marked: list[Delivery] = []
-        children = [child for child in self.children if _is_open(child)]
+        children = list(filter(_is_open, self.children))
         for delivery in deliveries:
             message = delivery.message
             if delivery.returns != 0 and (outcome := judge_return(delivery, self.returns)) is not None:
@@ -106,7 +121,8 @@ class Slots:
             if is_crowd or not self._start_alone(delivery):
                 ended.append((delivery, put_off(delivery)))
                 self._keep_free(delivery)
-        self.start_suspects()
+        if not self.is_steady:
+            self.start_suspects()
         return ended
 
     def _keep_free(self, suspect: Delivery) -> None:

@@ -137,7 +137,7 @@ class Supervisor:
             self._selector.register(signals, selectors.EVENT_READ, None)
             try:
                 self._replace()
-                while not self._shutdown.is_there(is_idle=self._is_idle):
+                while not (self._shutdown.is_begun and self._shutdown.is_there(is_idle=self._is_idle)):
                     self._turn()
             finally:
                 self._clean_up()
@@ -190,13 +190,21 @@ class Supervisor:
         if self._client.failure is not None:
             self._fail(self._client.failure)
 
-    def _timeout(self) -> float | None:
+    def _timeout(self) -> float:
         """Return how long this turn may wait for events."""
         now = time.monotonic()
-        children = self._slots.children
         waits = [self._client.timeout(), self._spawn_pause.left, self._shutdown.left, self._starts.timeout(now)]
-        waits += [self._watchdog.timeout(children, now), self._canceller.timeout(now), self._stacks.timeout(now)]
         waits += [self._collector.timeout(now), self._snapshots.timeout(now), self._client.outcome_log.timeout(now)]
+        waits.append(self._stacks.timeout(now))
+        is_cancelling = False
+        for child in self._slots.children:
+            waits.append(child.window.timeout(len(child.running), now))
+            if child.limited:
+                waits.append(self._watchdog.timeout(child, now))
+            if child.cancelled:
+                is_cancelling = True
+        if is_cancelling:
+            waits.append(self._canceller.timeout(now))
         if self._health is not None:
             self._health.turn()
             self._health.has_executor = self._slots.has_executor
@@ -209,9 +217,11 @@ class Supervisor:
             waits.append(_BURST_SILENCE)
         if self._has_changed is not None:
             waits.append(0.5)
-        waits += [child.window.timeout(len(child.running), now) for child in children]
-        known = [wait for wait in waits if wait is not None]
-        return max(0.0, min(_LONGEST_WAIT, *known)) if known else None
+        shortest = _LONGEST_WAIT
+        for wait in waits:
+            if wait is not None and wait < shortest:
+                shortest = wait
+        return shortest if shortest > 0 else 0.0
 
     def _on_child(self, child: Child, events: int) -> None:
         if events & selectors.EVENT_WRITE:
@@ -364,6 +374,8 @@ class Supervisor:
 
     def _replace(self) -> None:
         """Start executors to replace dead or worn ones, and for suspects. Stop the surplus ones."""
+        if self._slots.is_steady and not self._shutdown.is_begun:
+            return
         self._slots.start_suspects()
         if self._shutdown.is_begun:
             if self._client.outcome_log.asks_for_executor(self._slots.children) and self._may_spawn():

@@ -21,16 +21,9 @@ class Watchdog:
     """Checks the deadlines of each executor."""
 
     @staticmethod
-    def timeout(children: list[Child], now: float) -> float | None:
-        """Return the seconds until the next check, or None if none is planned."""
-        waits = [
-            deadline - now
-            for child in children
-            if child.limited and child.verdicts is None
-            for number, (deadline, _) in child.limited.items()
-            if number not in child.overdue
-        ]
-        return max(0.0, min(waits)) if waits else None
+    def timeout(child: Child, now: float) -> float | None:
+        """Return the seconds until the next check of an executor's time limits, or None if it has been killed."""
+        return child.next_deadline(now) - now if child.verdicts is None else None
 
     @staticmethod
     def begin(child: Child, began: TimerStarted) -> None:
@@ -45,6 +38,8 @@ class Watchdog:
         a cancellation. Its other jobs are requeued without losing an attempt.
         """
         if child.verdicts is not None or not (child.limited or child.cancelled):
+            return False
+        if not (child.cancelled or child.overdue) and now < child.next_deadline(now):
             return False
         guilty = {number for number, (deadline, _) in child.limited.items() if now >= deadline} - child.overdue
         is_ignored = any(now >= deadline for deadline in child.cancelled.values())
