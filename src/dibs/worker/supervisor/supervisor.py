@@ -165,6 +165,7 @@ class Supervisor:
     def _turn(self) -> None:
         has_signal = False
         news = self._selector.select(self._timeout())
+        heard = time.monotonic()
         if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
             self._hand_out()  # an idle worker was woken for a job, so start it before anything else
         for key, events in news:
@@ -180,6 +181,10 @@ class Supervisor:
             self._snapshots.is_stale = True
             self._resize()
             self._reap()
+        for child in self._slots.children:
+            # Jobs may have ended since `heard`. Judged by a later time, a slow broker would look like a long job.
+            if child.window.is_stale(len(child.running), heard):
+                self._recall(child)
         self._client.outcome_log.send(self._slots.children, self._options.slots)  # before an executor is stopped
         self._replace()
         self._collector.tell()
@@ -526,8 +531,6 @@ class Supervisor:
     def _look_at_the_clock(self) -> None:
         now = time.monotonic()
         for child in self._slots.children:
-            if child.window.is_stale(len(child.running), now):
-                self._recall(child)
             self._watchdog.condemn(child, now)
         self._canceller.wake(now)
         self._stacks.look(now)
