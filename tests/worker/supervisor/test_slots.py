@@ -39,8 +39,8 @@ class FakeChild:
     def run_of(self, number: int) -> Run:
         return Run(number, number + 1)
 
-    def start(self, number: int, delivery: Delivery) -> None:
-        self.running[number] = delivery
+    def start(self, numbers, *deliveries):
+        self.running |= {next(numbers): delivery for delivery in deliveries}
 
     def finish(self, number: int) -> Delivery:
         return self.running.pop(number)

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 
 from dibs.ledger.stack import StackFrame
@@ -263,15 +263,17 @@ class Child:
         for frame in frames:
             append(self._outbox, frame)
 
-    def start(self, number: int, delivery: Delivery) -> None:
-        """Assign a delivery, which the executor runs when a slot is free."""
-        if len(self.running) < self._slots:
+    def start(self, numbers: Iterator[int], *deliveries: Delivery) -> None:
+        """Assign deliveries, which the executor runs when slots are free. Each takes the next of the numbers."""
+        running, since, now = self.running, self.since, now_ms()
+        if len(running) < self._slots:
             self.window.begin(time.monotonic())
-        self.running[number] = delivery
-        self.since[number] = now_ms()
-        self._body_bytes += len(delivery.message.body)
-        append(self._outbox, Start(number, self._epoch, delivery.message))
-        self._unpermitted += 1
+        for delivery in deliveries:
+            number, message = next(numbers), delivery.message
+            running[number], since[number] = delivery, now
+            self._body_bytes += len(message.body)
+            append(self._outbox, Start(number, self._epoch, message))
+        self._unpermitted += len(deliveries)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
 

@@ -102,7 +102,7 @@ class Slots:
         """
         ended: list[Ended] = []
         marked: list[Delivery] = []
-        children = list(filter(_is_open, self.children))
+        plain: list[Delivery] = []
         for delivery in deliveries:
             message = delivery.message
             if delivery.returns != 0 and (outcome := judge_return(delivery, self.returns)) is not None:
@@ -112,8 +112,9 @@ class Slots:
             elif message.crashes and self._slots > 1:
                 self._suspects.append(delivery)
             else:
-                child = children[0] if len(children) == 1 else min(children, key=_crowding)
-                child.start(next(self._numbers), delivery)
+                plain.append(delivery)
+        if plain:
+            self._spread(plain)
         # Without an atomic settle, a suspect could kill this worker before the other jobs are requeued, and they
         # would be blamed too. So it is requeued with them, and arrives alone.
         is_crowd = not self.has_atomic_settle and len(marked) + len(ended) > 1
@@ -124,6 +125,15 @@ class Slots:
         if not self.is_steady:
             self.start_suspects()
         return ended
+
+    def _spread(self, deliveries: list[Delivery]) -> None:
+        """Start each delivery in the executor that has room and the fewest jobs."""
+        children = list(filter(_is_open, self.children))
+        if len(children) == 1:
+            children[0].start(self._numbers, *deliveries)
+            return
+        for delivery in deliveries:
+            min(children, key=_crowding).start(self._numbers, delivery)
 
     def _keep_free(self, suspect: Delivery) -> None:
         """Keep an executor free until a requeued suspect is back, which its rate may delay."""
@@ -138,7 +148,7 @@ class Slots:
             return False
         child = max(empty, key=lambda child: child.is_quarantine)
         child.set_quarantine(is_on=True)
-        child.start(next(self._numbers), delivery)
+        child.start(self._numbers, delivery)
         return True
 
     def finish(self, child: Child, number: int) -> Delivery:
@@ -222,13 +232,13 @@ class Slots:
             elif not self._suspects:
                 continue
             elif child.is_ready:
-                child.start(next(self._numbers), self._suspects.popleft())
+                child.start(self._numbers, self._suspects.popleft())
         while self._suspects and self.lacks_quarantine:
             empty = next((child for child in self.children if _is_open(child) and not child.running), None)
             if empty is None:
                 return
             empty.set_quarantine(is_on=True)
-            empty.start(next(self._numbers), self._suspects.popleft())
+            empty.start(self._numbers, self._suspects.popleft())
 
     def retire(self) -> list[Child]:
         """Retire and return the surplus executors: worn ones first, then idle ones.
