@@ -1,0 +1,90 @@
+"""The work of one turn of a supervisor, whose executor never answers."""
+
+import itertools
+import sys
+import time
+
+import pytest
+
+from dibs.model.message import Delivery, Message
+from dibs.worker.frames import Setup, TimerStarted
+from dibs.worker.options import WorkerOptions
+from dibs.worker.supervisor.child import Child
+from dibs.worker.supervisor.supervisor import Supervisor
+
+APP = "tests.crash.tasks:app"
+
+
+@pytest.fixture
+def child():
+    made = Child(Setup(APP, "memory://", 1))
+    made.kill()
+    made.mark_ready()
+    yield made
+    made.reap(is_waiting=True)
+    made.close()
+
+
+@pytest.fixture
+def supervisor(child, monkeypatch):
+    made = Supervisor(WorkerOptions(app=APP, processes=1))
+    made._slots.children.append(child)
+    monkeypatch.setattr(made._client, "timeout", lambda: 0.0)
+    with made._signals, made._selector:
+        yield made
+
+
+def assign(child, count):
+    message = Message(body=b"", queue="q", id="a", task="t")
+    child.start(itertools.count(), *(Delivery(message=message, receipt=number) for number in range(count)))
+
+
+def steps_of_a_turn(supervisor):
+    """Count the calls and the lines of Python."""
+    steps = itertools.count()
+
+    def trace(*_):
+        next(steps)
+        return trace
+
+    supervisor._turn()
+    former = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        supervisor._turn()
+    finally:
+        sys.settrace(former)
+    return next(steps)
+
+
+def test_a_slow_broker_does_not_make_prefetched_jobs_stale(supervisor, child, monkeypatch):
+    now = [1000.0]
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(supervisor._client, "record", lambda: now.insert(0, now[0] + 1))
+    assign(child, 3)
+
+    supervisor._turn()
+    after_the_slow_turn = len(child.running)
+    supervisor._turn()
+
+    assert after_the_slow_turn == 3
+    assert not child.running  # the next turn has read the socket, and no job has ended
+
+
+def test_a_turn_does_not_search_the_time_limits_of_running_jobs(supervisor, child, monkeypatch):
+    monkeypatch.setattr(child.window, "_slots", 1000)
+    assign(child, 1000)
+    for number in child.running:
+        supervisor._on_frame(child, TimerStarted(number, 3600.0, None, "failed"))
+
+    assert steps_of_a_turn(supervisor) < 1000
+
+
+def test_a_turn_looks_for_no_replacement_while_all_executors_work(supervisor, monkeypatch):
+    searches = []
+    monkeypatch.setattr(supervisor._slots, "retire", lambda: searches.append("retire") or [])
+    monkeypatch.setattr(supervisor._slots, "start_suspects", lambda: searches.append("suspects"))
+
+    supervisor._turn()
+
+    assert searches == []
