@@ -84,10 +84,11 @@ def test_a_claim_takes_exactly_its_limit_whatever_the_statistics_say(postgres_wo
     assert list(states(postgres_world).values()).count(2) == 12
 
 
-def test_a_settle_that_meets_a_recovery_is_refused_and_stores_nothing(postgres_world, new_clerk):
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_settle_that_meets_a_recovery_is_refused_and_stores_nothing(postgres_world, new_clerk, count):
     worker, judge = new_clerk(), new_clerk()
-    worker.send(sent := messages(2))
-    held = worker.claim(2)
+    worker.send(sent := messages(count))
+    held = worker.claim(count)
 
     lost = race(postgres_world, judge, lambda clerk: clerk.recover(worker), lambda: worker.settle(held, Done()))
 

@@ -3,6 +3,7 @@
 import inspect
 
 import msgspec
+import pytest
 
 from dibs.brokers.postgres import enqueueing
 from dibs.brokers.postgres.job_table import PostgresJobTable
@@ -83,6 +84,25 @@ def test_the_statistics_of_a_past_minute_become_one_row(postgres_world, new_cler
     assert postgres_world.sql("SELECT count(*) - count(DISTINCT minute), sum(done) FROM dibs.dibs_minutes") == [
         (0, 21)
     ]
+
+
+@pytest.mark.parametrize("run", [None, Run(1000, 1007)])
+def test_a_job_that_ends_alone_is_stored_like_those_of_a_batch(postgres_world, new_clerk, run):
+    clerk = new_clerk()
+    clerk.send(messages(3, enqueued=980, due=990, priority=7))
+    alone, *batch = clerk.claim(3)
+    for each in (alone, batch[0]):
+        clerk.cancel(each.message.id)
+
+    assert clerk.settle([alone], Done(b"1", "note", run)) == clerk.settle(batch, Done(b"1", "note", run)) == []
+
+    stored = postgres_world.sql("SELECT to_jsonb(job) - 'seq' - 'ended' FROM dibs.dibs_finished AS job")
+    assert stored == [stored[0]] * 3
+    sums = "sum(done), sum(runs), sum(ran), sum(waits), sum(waited), min(longest)"
+    assert postgres_world.sql(f"SELECT {sums} FROM dibs.dibs_minutes") == [
+        (3, 3, 21, 3, 30, 10) if run else (3, 0, 0, 0, 0, 0)
+    ]
+    assert postgres_world.sql("SELECT job FROM dibs.dibs_cancels") == []
 
 
 def test_pruning_leaves_no_row_of_a_job(postgres_world, new_clerk):

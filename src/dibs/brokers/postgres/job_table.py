@@ -61,6 +61,9 @@ FROM dibs_peek_1(?1, ?2)
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
 _TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"  # noqa: S608 -- of constants
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_FINISH = "SELECT dibs_finish_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+#: A busy worker sends these all the time.
+FREQUENT = _PEEK, _CLAIM, _SETTLE, _FINISH
 
 # Served by the primary keys.
 _RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
@@ -300,28 +303,10 @@ class PostgresJobTable(JobTable):
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
         """See `JobTable.settle`. Jobs that are only done take one statement, which needs no transaction."""
-        staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
-        outcomes = [
-            *(
-                (each.seq, each.receipt, _DONE, each.started, each.ended, each.note, each.result)
-                for each in settlement.finished
-            ),
-            *(
-                (seq, receipt, _CANCELLED, started, ended, note, None)
-                for started, ended, _, note, seq, receipt in settlement.cancelled
-            ),
-            *((*receipt, _DELETED, None, None, None, None) for receipt in settlement.removed),
-            *((*receipt, None, None, None, None, None) for receipt in staying),
-        ]
-        if not outcomes:
+        if not settlement.count:
             return True
-        columns = list(zip(*outcomes, strict=True))
-        if len(set(columns[0])) < len(outcomes):
-            return False
-        sums = list(settlement.sums.rows())
-        counters = [counter for _, _, each in sums for counter in astuple(each)]
-        values = *columns, settlement.worker, sums[0][0] if sums else 0, [queue for _, queue, _ in sums], counters
-        if not connection.execute(_SETTLE, values).fetchone()[0]:
+        is_one_done = settlement.count == 1 and settlement.finished
+        if not (_finish_one if is_one_done else _settle_batch)(connection, settlement):
             return False
         settlement.may_have_cancels = len(settlement.finished) < settlement.count
         if settlement.emptied:
@@ -427,6 +412,37 @@ class PostgresJobTable(JobTable):
             self._expiry = now + _BOOKMARKS_LAST
             self._bookmarks.clear()
             self._pruned = dict.fromkeys(self._pruned, _EARLIEST)
+
+
+def _finish_one(connection: Connection, settlement: Settlement) -> bool:
+    """Do as `_settle_batch` for one job that is done and kept, without the cost of arrays."""
+    ((minute, _, sums),) = settlement.sums.rows()
+    values = *astuple(settlement.finished[0]), minute, sums.runs, sums.ran, sums.waits, sums.waited
+    return bool(connection.execute(_FINISH, values).fetchone()[0])
+
+
+def _settle_batch(connection: Connection, settlement: Settlement) -> bool:
+    """Check the receipts, and store the sums and the jobs that leave. False: a job is lost, and nothing changed."""
+    staying = [*settlement.released, *(each[-2:] for each in settlement.buried)]
+    outcomes = [
+        *[
+            (each.seq, each.receipt, _DONE, each.started, each.ended, each.note, each.result)
+            for each in settlement.finished
+        ],
+        *[
+            (seq, receipt, _CANCELLED, started, ended, note, None)
+            for started, ended, _, note, seq, receipt in settlement.cancelled
+        ],
+        *[(*receipt, _DELETED, None, None, None, None) for receipt in settlement.removed],
+        *[(*receipt, None, None, None, None, None) for receipt in staying],
+    ]
+    columns = list(zip(*outcomes, strict=True))
+    if len(set(columns[0])) < len(outcomes):
+        return False
+    sums = list(settlement.sums.rows())
+    counters = [counter for _, _, each in sums for counter in astuple(each)]
+    values = *columns, settlement.worker, sums[0][0] if sums else 0, [queue for _, queue, _ in sums], counters
+    return bool(connection.execute(_SETTLE, values).fetchone()[0])
 
 
 def _lock_number(key: str, locks: range = _LOCKS) -> int:

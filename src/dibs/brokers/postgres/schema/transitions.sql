@@ -315,6 +315,32 @@ BEGIN
     RETURN true;
 END $$;
 
+-- The same for one job that is done and kept, which is how most jobs end unless they are very short.
+CREATE FUNCTION dibs_finish_1(
+    run_start bigint, run_end bigint, worker_name text, its_note text, its_result bytea, its_seq bigint,
+    its_receipt bigint, this_minute bigint, run_count bigint, ran_ms bigint, wait_count bigint, waited_ms bigint
+) RETURNS boolean LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    held record;
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true) FROM dibs_workers WHERE id = its_receipt >> 40 FOR KEY SHARE;
+    DELETE FROM dibs_states WHERE seq = its_seq AND receipt = its_receipt
+    RETURNING keep, due, started, priority, returns, queue INTO held;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    INSERT INTO dibs_finished (seq, keep, due, started, ended, priority, returns, state, queue, worker, note, result)
+    VALUES (its_seq, held.keep, held.due, coalesce(run_start, held.started), run_end, held.priority, held.returns, 4,
+            held.queue, worker_name, its_note, its_result);
+    INSERT INTO dibs_minutes (minute, queue, done, runs, ran, waits, waited, longest)
+    VALUES (this_minute, held.queue, 1, run_count, ran_ms, wait_count, waited_ms, waited_ms);
+    IF EXISTS (SELECT FROM dibs_cancels) THEN
+        DELETE FROM dibs_cancels WHERE job = (SELECT id FROM dibs_calls WHERE seq = its_seq);
+    END IF;
+    RETURN true;
+END $$;
+
 -- Keeps these jobs in their states until the transaction ends, and returns the ids that exist. It never waits while it
 -- holds a row, because a settle locks rows in another order.
 CREATE FUNCTION dibs_lock_jobs_1(ids text[]) RETURNS text[] LANGUAGE plpgsql
