@@ -100,6 +100,16 @@ def test_the_applications_defaults_weaken_no_transaction_and_stay_as_they_are(po
         assert connection.is_pooled == (url != postgres_world.url)
 
 
+def test_statements_are_prepared_only_on_a_direct_connection(url):
+    length = "SELECT length(CAST(? AS bytea)) + ?"
+    with connected(url) as connection:
+        connection.prepare([NAMES, length])
+
+        assert [connection.execute(length, (b"\0\xff", number)).fetchone() for number in (1, 2)] == [(3,), (4,)]
+        runs = connection.execute("SELECT generic_plans + custom_plans FROM pg_prepared_statements ORDER BY name")
+        assert runs.fetchall() == ([] if connection.is_pooled else [(0,), (2,)])
+
+
 def test_a_snapshot_does_not_see_later_commits(postgres_world, url):
     with connected(url) as connection, connection.transaction(is_snapshot=True):
         before = connection.execute(NAMES).fetchall()

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining
+from dibs.brokers.postgres import consumer_thread, depths, liveness, pipelining, wakeups
 from dibs.brokers.sql import pruner, recorder
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_polling_fixture  # noqa: F401
@@ -56,6 +56,28 @@ def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues
 
     assert costs.count(1) >= 19  # a new minute adds one, for the statistics
     assert [served.count(queue) for queue in queues] == [21 // len(queues)] * len(queues)
+
+
+@pytest.mark.usefixtures("no_upkeep")
+def test_a_worker_without_room_sets_no_timer_for_a_poll(postgres_world, monkeypatch):
+    waits = []
+    wait = consumer_thread.ConsumerThread._wait
+    monkeypatch.setattr(wakeups, "_SHORTEST", HOUR)
+    monkeypatch.setattr(wakeups, "_USUAL", HOUR)
+    broker = postgres_world.open()
+    broker.send([job("a"), job("a")])
+    consumer = broker.consume(["a"], limit=1)
+    (delivery,) = consumer.receive(1)
+    consumer.run_in_background()
+    consumer.settle([(delivery, Done(b"1"))])
+    receive(consumer, 1)
+
+    monkeypatch.setattr(
+        consumer._thread, "_wait", lambda polls: (waits.append(polls), wait(consumer._thread, polls=polls))
+    )
+    until(lambda: consumer._mailbox.post() and waits)
+
+    assert not any(waits)
 
 
 @pytest.mark.usefixtures("no_upkeep", "no_polling")

@@ -58,19 +58,20 @@ class Bound(NamedTuple):
         types, formats = [_INFERRED] * len(self.sources), [_TEXT] * len(self.sources)
         for source, is_list in self.sources:
             value = parameters[source]  # type: ignore[index]
-            if value is None:
+            if type(value) is int:
+                types[len(values)] = _INTEGER if value in _INTEGERS else _BIGINT
+                values.append(b"%d" % value)
+            elif value is None:
                 values.append(None)
             elif is_list:
                 values.append(_json_array(value))
             elif isinstance(value, str):
                 values.append(storable(value))
             elif isinstance(value, int):
-                if type(value) is int:
-                    types[len(values)] = _INTEGER if value in _INTEGERS else _BIGINT
                 values.append(b"%d" % value)
             elif isinstance(value, float):
                 values.append(b"%d" % value if value.is_integer() else b"%a" % value)
-            elif isinstance(value, list | tuple):
+            elif isinstance(value, (list, tuple)):
                 data, formats[len(values)] = _array(value)
                 values.append(data)
             else:

@@ -4,7 +4,7 @@
     first.fetchall(), second.fetchall()  # one round trip
 
 A statement's error is raised by the call that sends it, as a `BrokerError`. Every wait has a bound, and yields to
-gevent. No statement is prepared, so the connection works through a transaction pooler.
+gevent. Behind a pooler no statement is prepared, because the next transaction may get another session.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ _ROLLBACK = b"ROLLBACK"
 #: A snapshot blocks nobody, and its reader may be slow.
 _PATIENCE = b"SET LOCAL idle_in_transaction_session_timeout = '10min'"
 
+_BINARY = int(pq.Format.BINARY)
+_OK = int(pq.ConnStatus.OK)
 _SYNC = int(pq.ExecStatus.PIPELINE_SYNC)
 _FAILED = int(pq.ExecStatus.FATAL_ERROR)
 
@@ -115,6 +117,8 @@ class PostgresConnection:
         self._has_begun = False
         #: The statement that each transaction starts with, if the session cannot keep settings.
         self._settings: tuple[bytes, ...] = ()
+        #: The name of each prepared statement, by its text.
+        self._prepared: dict[bytes, bytes] = {}
         self._driver = _Driver.connect(autocommit=True, **options)
         self._libpq: PGconn = self._driver.pgconn
         self._socket = self._libpq.socket
@@ -145,6 +149,13 @@ class PostgresConnection:
             self._settings = (statement,)
         else:
             self._exchange([(statement, _NO_VALUES, None)])
+
+    def prepare(self, statements: Iterable[str]) -> None:
+        """Let the server keep these statements parsed and planned. It must be able to infer all their types."""
+        if not self.is_pooled:
+            names = {self._bind(each).text: b"dibs_%d" % number for number, each in enumerate(statements)}
+            self._exchange([(b"PREPARE %b AS %b" % (name, text), _NO_VALUES, None) for text, name in names.items()])
+            self._prepared = names
 
     def execute(self, statement: str, parameters: Any = (), /) -> Cursor:
         """Queue a statement with a sequence or a mapping of parameters."""
@@ -223,11 +234,15 @@ class PostgresConnection:
         """Return the socket, which is readable when a notification has arrived or the connection has ended."""
         return self._socket
 
-    def notifications(self) -> list[tuple[str, str]]:
-        """Return the channel and payload of those that have arrived. Never blocks. Call it after statements too."""
+    def notifications(self, *, reads: bool = True) -> list[tuple[str, str]]:
+        """Return the channel and payload of those that have arrived. Never blocks. Call it after statements too.
+
+        Args:
+            reads: False returns only those that came with the results of statements, without a system call.
+        """
         self._refuse_closed()
         try:
-            while wait_for(self._socket, 0):
+            while reads and wait_for(self._socket, 0):
                 self._libpq.consume_input()
         except psycopg.Error as error:
             self.close()
@@ -304,7 +319,10 @@ class PostgresConnection:
     def _send(self, queued: list[_Queued]) -> None:
         libpq = self._libpq
         for text, (values, types, formats), _ in queued:
-            libpq.send_query_params(text, values, types, formats, pq.Format.BINARY)
+            if name := self._prepared.get(text):
+                libpq.send_query_prepared(name, values, formats, _BINARY)
+            else:
+                libpq.send_query_params(text, values, types, formats, _BINARY)
         libpq.pipeline_sync()
         while libpq.flush():
             self._await(or_writable=True)
@@ -315,7 +333,7 @@ class PostgresConnection:
             while libpq.is_busy():
                 self._await()
             if (result := libpq.get_result()) is None:
-                if libpq.status != pq.ConnStatus.OK:
+                if libpq.status != _OK:
                     raise psycopg.OperationalError("the server closed the connection")
             elif result.status == _SYNC:
                 return

@@ -60,6 +60,7 @@ class ConsumerThread:
         self._next_comparison = math.inf
         self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         self._session = self._connect_first()
+        self._events = poll_for(mailbox.for_thread, self._session)
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
         self._limits: Mapping[str, Declared] | None = None
         self._status: WorkerInfo | None = None
@@ -140,7 +141,10 @@ class ConsumerThread:
         self._exchange()
         self._run_schedules()
         room = mailbox.room
-        if room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
+        if room and mailbox.is_in_background and self._consumer.may_claim_unseen:
+            polling.hurry()  # the next turn claims without a look, and records the newest outcomes too
+            self._consumer.keep_house()
+        elif room and (time.monotonic() >= polling.due or not mailbox.is_in_background):
             self._claim(room)
         else:
             self._consumer.keep_house()
@@ -154,7 +158,8 @@ class ConsumerThread:
         cancelled = frozenset(each.receipt for each in self._consumer.cancelled())
         mailbox.answer(self._requests.number, cancelled, may_have_work=may_have_work)
         self._failures, self._warnings = 0, {}
-        self._wait(polls=bool(mailbox.room) or not may_have_work)
+        # An owner in the background wakes this thread when it has room again. Any other must be told when to ask.
+        self._wait(polls=bool(mailbox.room) or not (may_have_work or mailbox.is_in_background))
 
     def _exchange(self) -> None:
         """Record the outcomes. If they are few and plain, claim in the same round trip."""
@@ -240,18 +245,18 @@ class ConsumerThread:
             timeout = min(timeout, self._polling.due - now)
         if mailbox.is_in_background and self._scheduler is not None:
             timeout = min(timeout, mailbox.next_schedule_poll - now)
-        if timeout > 0:
-            poll_for(mailbox.for_thread, session).poll(timeout * 1000)
-        self._read_news()
+        if session.fileno() in dict(self._events.poll(max(0.0, timeout) * 1000)):
+            self._read_news(is_readable=True)
 
-    def _read_news(self) -> None:
-        if queues := self._session.read_news():
+    def _read_news(self, *, is_readable: bool = False) -> None:
+        if queues := self._session.read_news(is_readable=is_readable):
             self._consumer.expect(queues)
             self._polling.hurry()
 
     def _reconnect(self) -> None:
         earlier = self._session.membership.identity
         self._session = session = PostgresWorkerSession(self._database, self._queues, earlier)
+        self._events = poll_for(self._mailbox.for_thread, session)
         is_same = session.membership.identity == earlier
         try:
             held = session.requeue_strays(self._consumer.held)

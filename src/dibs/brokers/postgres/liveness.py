@@ -47,6 +47,8 @@ _STATUS = msgspec.json.Decoder(WorkerInfo)
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
 _BEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
 _SUSPECTS = "SELECT suspect, last_beat FROM dibs_suspects_1(?, ?, ?)"
+#: These run every second, or more often.
+FREQUENT = _BEAT, _SUSPECTS
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
 # A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever. But one transaction on a
 # large flow can outlast a lease. It may go on unless it is stuck in that way, or no worker could ever complete it.

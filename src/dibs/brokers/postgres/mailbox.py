@@ -59,7 +59,8 @@ class Mailbox:
         self.outage: BrokerError | None = None
 
         self.for_owner, self.for_thread = Waker(), Waker()
-        self._changed = threading.Condition(threading.Lock())
+        self._lock = threading.Lock()
+        self._changed = threading.Condition(self._lock)
         self._is_owner_woken = self._is_thread_woken = False
         self._users = 2
         self._requests = Requests()
@@ -84,7 +85,7 @@ class Mailbox:
         self, *, notes: Sequence[tuple[Delivery, Note]] = (), outcomes: Settled = (), polls_scheduler: bool = False
     ) -> int:
         """Add requests, and return a number for `wait`. The thread also reads the attributes again."""
-        with self._changed:
+        with self._lock:
             requests = self._requests
             requests.notes += notes
             requests.outcomes += outcomes
@@ -106,26 +107,26 @@ class Mailbox:
 
     def ask(self, limit: int) -> int:
         """Ask for one claim, and return a number for `wait`. The next `take` withdraws the request."""
-        with self._changed:
+        with self._lock:
             self._room = max(0, limit - len(self._arrived))
         return self.post()
 
     def wait(self, number: int, timeout: float) -> bool:
         """Wait until the thread has handled a post, or has failed to. False: the time ran out."""
-        with self._changed:
+        with self._lock:
             if self._requests.outcomes:
                 self._wake_thread()
             return self._changed.wait_for(lambda: self._answered >= number or self._error is not None, timeout)
 
     def check_running(self) -> None:
         """Raise the error that has stopped the thread, if there is one."""
-        with self._changed:
+        with self._lock:
             if self._has_stopped and self._error is not None:
                 raise self._error
 
     def take(self, limit: int) -> list[Delivery]:
         """Give the owner at most `limit` deliveries, and requeue the others. Raises the thread's error."""
-        with self._changed:
+        with self._lock:
             if self._is_owner_woken:
                 self._is_owner_woken = False
                 self.for_owner.clear()
@@ -148,13 +149,13 @@ class Mailbox:
 
     def take_refused(self) -> list[Delivery]:
         """Return the deliveries whose outcomes were refused since the last call."""
-        with self._changed:
+        with self._lock:
             refused, self._refused = self._refused, []
         return refused
 
     def begin_closing(self) -> None:
         """Tell the thread to record the outcomes, requeue the other jobs, and end."""
-        with self._changed:
+        with self._lock:
             self.is_closing = True
             self._wake_thread()
             self._changed.notify_all()
@@ -172,7 +173,7 @@ class Mailbox:
         """See `Consumer.take_stack_requests`."""
         if not self._stack_requests:
             return ()
-        with self._changed:
+        with self._lock:
             requests, self._stack_requests = self._stack_requests, []
         return requests
 
@@ -181,19 +182,19 @@ class Mailbox:
     def put_stack_requests(self, ids: Sequence[str]) -> None:
         """Pass on the ids of jobs whose stacks are requested."""
         if ids:
-            with self._changed:
+            with self._lock:
                 self._stack_requests += ids
                 self._wake_owner()
 
     @property
     def room(self) -> int:
         """How many jobs the thread may claim."""
-        with self._changed:
+        with self._lock:
             return 0 if self.is_closing or self._is_requeueing else self._room
 
     def collect(self, unfinished: Requests) -> Requests:
         """Return the new requests, after those that a failed turn has left."""
-        with self._changed:
+        with self._lock:
             if self._is_thread_woken:
                 self._is_thread_woken = False
                 self.for_thread.clear()
@@ -206,7 +207,7 @@ class Mailbox:
 
     def put(self, deliveries: Sequence[Delivery]) -> None:
         """Pass on the result of a claim."""
-        with self._changed:
+        with self._lock:
             if self._is_requeueing:
                 self._requeue(deliveries)
                 self._wake_thread()
@@ -218,13 +219,13 @@ class Mailbox:
 
     def refuse(self, deliveries: Sequence[Delivery]) -> None:
         """Report outcomes that were not recorded."""
-        with self._changed:
+        with self._lock:
             self._refused += deliveries
             self._wake_owner()
 
     def answer(self, number: int, cancelled: frozenset[Receipt], *, may_have_work: bool) -> None:
         """End a turn. If a claim may find work, an owner that must ask for claims is woken."""
-        with self._changed:
+        with self._lock:
             if cancelled - self._cancelled or (may_have_work and self._is_hungry and not self.is_in_background):
                 self._wake_owner()
             self._cancelled = cancelled
@@ -234,14 +235,14 @@ class Mailbox:
 
     def renew(self, lease_end: float) -> None:
         """Record a heartbeat. After a lease that had run out, the owner has its deliveries again."""
-        with self._changed:
+        with self._lock:
             if time.monotonic() >= self.lease_end:
                 self._wake_owner()
             self.lease_end = lease_end
 
     def keep_only(self, held: Collection[Receipt]) -> None:
         """Mark the taken deliveries that the server does not hold as lost, and drop such arrivals."""
-        with self._changed:
+        with self._lock:
             self._arrived = [each for each in self._arrived if each.receipt in held]
             if lost := self._taken.keys() - held:
                 self._wake_owner()
@@ -249,12 +250,12 @@ class Mailbox:
 
     def sleep(self, seconds: float) -> None:
         """Pause after a failure. The start of closing ends the pause."""
-        with self._changed:
+        with self._lock:
             self._changed.wait(seconds)
 
     def fail(self, error: Exception, *, has_stopped: bool = False) -> None:
         """Make the owner's next `take` raise an error, or every one if the thread has stopped."""
-        with self._changed:
+        with self._lock:
             self._error, self._has_stopped, self._room = error, has_stopped, 0
             self._wake_owner()
             self._changed.notify_all()
@@ -263,7 +264,7 @@ class Mailbox:
 
     def close(self) -> None:
         """Close the descriptors, once the owner and the thread have both called this."""
-        with self._changed:
+        with self._lock:
             self._users -= 1
             if not self._users:
                 self.for_owner.close()
@@ -276,7 +277,7 @@ class Mailbox:
     def _among_taken(self, receipts: Collection[Receipt]) -> Sequence[Delivery]:
         if not receipts:
             return ()
-        with self._changed:
+        with self._lock:
             return tuple(self._taken[receipt] for receipt in receipts if receipt in self._taken)
 
     def _wake_owner(self) -> None:

@@ -45,6 +45,11 @@ class PipeliningConsumer(SqlConsumer):
         #: The queue, receipt and limit of each claim that is queued.
         self._sent: list[tuple[str, int, int]] = []
 
+    @property
+    def may_claim_unseen(self) -> bool:
+        """Whether `send_claims` would claim. Otherwise a look must come first."""
+        return bool(self._promising) and not (self._claimer.queues or self._is_strict)
+
     def expect(self, queues: Iterable[str]) -> None:
         """Take note of queues for which work was announced."""
         self._promising += [queue for queue in queues if queue not in self._promising]
@@ -52,7 +57,7 @@ class PipeliningConsumer(SqlConsumer):
     def send_claims(self, limit: int) -> None:
         """Queue claims of at most `limit` plain jobs, unless a look must come first. Shares are equal."""
         self._sent = []
-        if self._claimer.queues or self._is_strict or not self._promising:
+        if not self.may_claim_unseen:
             return
         queues, receipt = self._promising[:limit], self._new_receipt()
         share, rest = divmod(limit, len(queues))
@@ -74,6 +79,8 @@ class PipeliningConsumer(SqlConsumer):
             got += taken
         if len(sent) == len(self._promising) > 1:  # each had its turn, so the largest share goes to the next
             self._promising.append(self._promising.pop(0))
+        if sent:
+            self._has_room = not self._promising
         self._held |= {each.receipt: each for each in got}
         return got
 

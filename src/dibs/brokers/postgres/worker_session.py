@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 
-from dibs.brokers.postgres import liveness, restoring, wakeups
+from dibs.brokers.postgres import job_table, liveness, restoring, wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.depths import Depths
 from dibs.brokers.postgres.liveness import Identity, Membership
@@ -43,6 +43,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         connection.timeout = max(connection.timeout, liveness.LEASE)
         try:
             super().__init__(database, connection)
+            connection.prepare([*job_table.FREQUENT, *liveness.FREQUENT, wakeups.WAKE_WAITERS])
             self.membership = Membership(database, self, queues, earlier)
             if earlier is None:
                 self.membership.recover_earlier_deaths()
@@ -66,10 +67,15 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         """Return infinity: the consumer's thread follows `Membership.timeout`."""
         return math.inf
 
-    def read_news(self) -> list[str]:
-        """Consume the notifications, and return those of the worker's queues that have work."""
-        if not (payloads := {payload for _, payload in self._connection.notifications()}):
+    def read_news(self, *, is_readable: bool) -> list[str]:
+        """Consume the notifications, and return those of the worker's queues that have work.
+
+        Args:
+            is_readable: the socket has data. Otherwise only notifications that came with results are consumed.
+        """
+        if not (notifications := self._connection.notifications(reads=is_readable)):
             return []
+        payloads = {payload for _, payload in notifications}
         if wakeups.JOINED in payloads:
             self.membership.expect_peer()
         self.membership.has_cancels |= wakeups.CANCEL in payloads
