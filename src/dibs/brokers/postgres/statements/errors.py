@@ -23,7 +23,10 @@ INSERT INTO dibs_error_counts (span, start, queue, id, dead, retried, earliest, 
 SELECT span, start, queue, id, dead, retried, earliest, latest FROM found WHERE place IS NULL
 """)
 # Served by the primary key.
-_SET_GROUP = "UPDATE dibs_states SET error_group = ?3 WHERE seq = ?1"
+_SET_GROUP = ByColumns(
+    "UPDATE dibs_states SET error_group = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
+    "WHERE seq = ANY(?1)"
+)
 
 
 def _skipping_locked(statement: str) -> str:
