@@ -20,8 +20,14 @@ ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
 def test_no_statement_of_the_default_job_table_is_inherited():
     methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)}
 
-    # `reschedule` runs the engine's own statements. Only the default `claim` and `settle` call the last two.
-    assert methods - vars(PostgresJobTable).keys() == {"now", "reschedule", "read_ready", "drop_large_bodies"}
+    # `reschedule` runs the engine's own statements. Only the default `claim` and `settle` call the last three.
+    assert methods - vars(PostgresJobTable).keys() == {
+        "now",
+        "reschedule",
+        "read_ready",
+        "finish",
+        "drop_large_bodies",
+    }
     assert "rescheduling" in vars(PostgresJobTable)
 
 

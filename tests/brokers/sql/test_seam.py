@@ -13,7 +13,7 @@ SOURCES = {name: path.read_text() for name, path in MODULES.items()}
 SQL_BROKER = [name for name in SOURCES if name.startswith("dibs.brokers.") and "rabbitmq" not in name]
 #: The methods of `JobTable` that change nothing, or that only its other methods call.
 READS = {"is_duplicate", "find_taken", "peek", "read_ready", "find_held", "drop_large_bodies", "has_forgettable"}
-READS |= {"now", "lock", "try_lock"}
+READS |= {"finish", "now", "lock", "try_lock"}
 
 
 def is_shared(module):

@@ -16,9 +16,10 @@ from dibs.brokers.sql import cancels, counts, dead, job_table, ledger, runs
 from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
-from dibs.brokers.sqlite.job_table import CLAIM_ALONE, JOBS
+from dibs.brokers.sqlite.job_table import _FINISH_TOGETHER, CLAIM_ALONE, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import ReceiptLost
+from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
 from dibs.outcome import Dead, Done, RetryIn, Run
@@ -53,6 +54,8 @@ _NAMED = defaultdict(lambda: 1)
     [
         (job_table._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
+        (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
+        (_FINISH_TOGETHER, (1, 1, "w", None, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (CLAIM_ALONE, (1, "a", 1, 1), "COVERING INDEX dibs_ready (state=? AND queue=?)"),
         (CLAIM_ALONE, (1, "a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
         (job_table._PROMOTE, ("a", 1, 1), "INDEX dibs_delayed (state=? AND queue=? AND due<?)"),
@@ -204,17 +207,53 @@ def test_a_claim_costs_the_same_however_many_jobs_are_delayed(broker: SqlBroker)
     assert steps() <= alone * 1.1
 
 
-def test_a_hundred_jobs_that_ended_alike_are_recorded_by_one_statement(broker: SqlBroker) -> None:
+def test_a_hundred_jobs_with_results_of_their_own_are_recorded_by_one_statement(broker: SqlBroker) -> None:
     broker.send([job("a") for _ in range(100)])
     consumer = broker.consume(["a"], limit=100)
     got = receive(consumer, 100)
     statements: list[str] = []
     consumer._connection.set_trace_callback(statements.append)
 
-    consumer.settle([(delivery, Done(run=Run(1, 2))) for delivery in got])
+    results = [None, *(f'"é{"x" * number}"'.encode() for number in range(99))]
+
+    consumer.settle([(each, Done(result, run=Run(1, 2))) for each, result in zip(got, results, strict=True)])
 
     assert len([text for text in statements if "state = 4" in text]) == 1
     assert {broker.ledger.job(each.message.id).status for each in got} == {"done"}  # type: ignore[union-attr]
+    assert [result for (result,) in consumer._connection.execute("SELECT result FROM dibs_jobs")] == results
+    assert not consumer._connection.results
+
+
+def test_a_claim_takes_no_job_between_those_that_it_chose(broker: SqlBroker) -> None:
+    broker.send([job("a"), job("b"), job("a")])
+    assert len(broker.consume(["a"], limit=2).receive(2)) == 2
+
+    assert len(broker.consume(["b"], limit=1).receive(1)) == 1
+
+
+@pytest.mark.usefixtures("stopped_clock")
+def test_a_job_of_a_backlog_takes_one_statement_to_claim_and_no_savepoint_to_settle(broker: SqlBroker) -> None:
+    broker.send([job("a") for _ in range(3)])
+    consumer = broker.consume(["a"], limit=1)
+    consumer.settle([(consumer.receive(1)[0], Done(run=Run(1, 2)))])
+    seen: list[str] = []
+    consumer._connection.set_trace_callback(seen.append)
+
+    consumer.settle([(consumer.receive(1)[0], Done(run=Run(1, 2)))])
+
+    verbs = [statement.split()[0] for statement in seen if not statement.startswith("--")]
+    assert verbs == ["UPDATE", "BEGIN", "SELECT", "UPDATE", "INSERT", "SELECT", "COMMIT"]
+
+
+def test_a_backlog_does_not_starve_a_unique_job_that_becomes_due(broker: SqlBroker, monkeypatch) -> None:
+    broker.send([job("a") for _ in range(10)])
+    consumer = broker.consume(["a"], limit=1)
+    assert len(consumer.receive(1) + consumer.receive(1)) == 2
+    due = now_ms() + 60_000
+    broker.send([unique := job("a", due=due, headers={KEYS: {"unique": "key"}})])
+    monkeypatch.setattr(time, "time_ns", lambda: (due + 1) * 10**6)
+
+    assert unique.id in [each.message.id for _ in range(3) for each in consumer.receive(1)]
 
 
 def test_jobs_that_are_due_together_are_made_ready_bit_by_bit(

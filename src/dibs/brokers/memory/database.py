@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.brokers.tables import schema
 from dibs.errors import StoreUnusable
 from dibs.system.forks import at_fork
@@ -28,7 +29,7 @@ _databases: weakref.WeakSet[Database] = weakref.WeakSet()
 _held_for_fork: list[threading.RLock] = []
 
 
-class _Connection(sqlite3.Connection):
+class _Connection(JobConnection):
     """Closes without a `ResourceWarning` when it is collected. The jobs must outlast `Broker.close`."""
 
     is_collected = False

@@ -34,6 +34,8 @@ _POLL = 1.0
 #: The due jobs that one claim makes ready, which takes 1 ms. The next claim continues. Promoting a million at once
 #: would block every writer for more than a second.
 _PROMOTED_AT_ONCE = 1000
+#: The most jobs for which a busy worker tries the engine's shortcut. It is slower for many.
+_FEW = 8
 #: The outcomes that store an error.
 _FAILED = (RetryIn, Dead)
 
@@ -68,6 +70,8 @@ class SqlConsumer:
         self._is_unsure = False
         #: The worker was idle during its last claim, so a producer has woken it for any newer job.
         self._was_idle = False
+        #: The last claim was full, and its queues had only plain jobs that were ready.
+        self._is_flowing = False
         self._due: int | None = None
         self._held: dict[Receipt, Delivery] = {}
         #: The held deliveries that have a cancel request.
@@ -124,9 +128,11 @@ class SqlConsumer:
         """See `Consumer.receive`."""
         self._check_owner()
         session = self._session
-        if limit > 0 and self._was_idle and len(self._queues) == 1 and (got := self._claim_at_once(limit)):
+        if limit > 0 and self._was_idle and (got := self._claim_at_once(limit)):
             return got  # these jobs start before any upkeep, for which `fileno` stays readable
         self.keep_house()
+        if 0 < limit <= _FEW and self._is_flowing and (got := self._claim_at_once(limit)):
+            return got
         if self._is_unsure and limit > 0:
             session.set_idle(is_idle=True)
         is_idle = session.is_idle()  # then it is woken for every job that this claim misses
@@ -136,6 +142,7 @@ class SqlConsumer:
             # Claim again: a job that was stored since the first claim has woken no worker.
             is_idle, got = True, self._claim(limit)
         self._has_room = len(got) < limit
+        self._is_flowing &= not self._has_room
         # The claimed jobs start before the consumer looks for more.
         self._is_unsure = self._has_room and (not is_idle or self._claimer.has_more)
         self._was_idle = self._has_room and is_idle
@@ -223,7 +230,9 @@ class SqlConsumer:
         self._cancelled = {receipt: self._held[receipt] for receipt in found if receipt in self._held}
 
     def _claim_at_once(self, limit: int) -> list[Delivery] | None:
-        """Try the engine's shortcut to the jobs for which a producer has woken this worker."""
+        """Try the engine's shortcut, when jobs are expected: after a wake-up, or in a backlog."""
+        if len(self._queues) > 1 or self._undeclared:
+            return None
         queue = self._queues[0]
         name = queue.removeprefix(self._prefix)
         got = self._session.claim_at_once(queue, name=name, receipt=self._new_receipt(), limit=limit)
@@ -231,6 +240,7 @@ class SqlConsumer:
             self._held |= {each.receipt: each for each in got}
             self._was_idle = False
             self._has_room = self._is_unsure = len(got) < limit
+            self._is_flowing &= not self._has_room
         return got
 
     def _claim(self, limit: int) -> list[Delivery]:
@@ -253,6 +263,7 @@ class SqlConsumer:
         ready = [head.queue for head in heads if head.has_ready or head.queue in due]
         times += [head.due for head in heads if head.due is not None and head.due > now]
         self._due = min(times, default=None)
+        self._is_flowing = not (due or self._has_pauses or any(head.has_parked for head in heads))
         return ready, due
 
     def _take(self, ready: list[str], due: Sequence[str], limit: int, is_reduced: bool) -> list[Delivery]:

@@ -220,7 +220,7 @@ class WorkerSession(Session, Protocol):
         return False
 
     def claim_at_once(self, queue: str, *, name: str, receipt: int, limit: int) -> list[Delivery] | None:  # noqa: ARG002
-        """Claim plain jobs by a shortcut if this idle worker was woken. None: it was not, or there is no shortcut."""
+        """Claim plain jobs by a shortcut unless this worker is idle. None: it is, or there is no shortcut."""
         return None
 
     def claim(self, write: Callable[[int, bool], list[Delivery]], limit: int) -> list[Delivery]:

@@ -11,7 +11,7 @@ import functools
 import json
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby, starmap
-from operator import attrgetter, itemgetter
+from operator import itemgetter
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -114,21 +114,15 @@ ORDER BY priority DESC, seq LIMIT ?2
 """  # noqa: S608 -- of constants
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
+_HOLD_RANGE = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq BETWEEN ? AND ?"
 _RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
 
 # Served by the primary key.
 _HELD = "SELECT 1 FROM dibs_jobs WHERE seq = ? AND receipt = ?"
 _REMOVE = "DELETE FROM dibs_jobs WHERE seq = ? AND receipt = ?"
 _RELEASE = "UPDATE dibs_jobs SET state = 0, receipt = NULL, started = NULL WHERE seq = ? AND receipt = ?"
-_DONE = """
-UPDATE dibs_jobs SET state = 4, receipt = NULL, started = ifnull(?, started), ended = ?, worker = ?, note = ?,
-       result = ?
-"""
-_FINISH = _DONE + "WHERE seq = ? AND receipt = ?"
-#: The same for jobs that differ only in `seq`, and the number of jobs from which it is faster.
-_FINISH_ALIKE = _DONE + "WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"  # noqa: S608
-_ALIKE = 4
-_all_but_seq = attrgetter(*(name for name in FinishedRow.__struct_fields__ if name != "seq"))
+DONE = "UPDATE dibs_jobs SET state = 4, receipt = NULL, started = ifnull(?, started), ended = ?, worker = ?, note = ?"
+_FINISH = f"{DONE}, result = ? WHERE seq = ? AND receipt = ?"
 _CANCEL = """
 UPDATE dibs_jobs SET state = 5, receipt = NULL, started = ?, ended = ?, worker = ?, note = ?
 WHERE seq = ? AND receipt = ?
@@ -292,9 +286,12 @@ class JobTable:
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
         """Make at most `limit` ready jobs running, and return them."""
         claimed = list(starmap(rows.ClaimedRow, self.read_ready(connection, queue, limit)))
-        if claimed:
-            seqs = msgspec.json.encode([row.seq for row in claimed]).decode()
-            connection.execute(_HOLD, (receipt, now_ms(), seqs))
+        if seqs := [row.seq for row in claimed]:
+            first, last = min(seqs), max(seqs)
+            if last - first < len(seqs):  # a range needs no lookup per job
+                connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
+            else:
+                connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
         return claimed
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
@@ -311,13 +308,15 @@ class JobTable:
 
     def settle(self, connection: Connection, settlement: Settlement) -> bool:
         """Take all jobs of a settlement out of the running state. False: one was not held, so nothing changed."""
+        if settlement.count == len(settlement.finished) == 1 and not (settlement.large or settlement.emptied):
+            return self.finish(connection, settlement.finished) == 1  # one fenced statement has nothing to undo
         connection.execute("SAVEPOINT settle")
         if settlement.large:
             self.drop_large_bodies(connection, settlement.large)
         if settlement.emptied:
             connection.executemany(_EMPTY, [delivery.receipt for delivery in settlement.emptied])
             connection.executemany(_DROP_BODY, [(delivery.message.id,) for delivery in settlement.emptied])
-        found = _finish(connection, settlement.finished) if settlement.finished else 0
+        found = self.finish(connection, settlement.finished) if settlement.finished else 0
         for statement, values in (
             (_REMOVE, settlement.removed),
             (_CANCEL, settlement.cancelled),
@@ -330,6 +329,10 @@ class JobTable:
             connection.execute("ROLLBACK TO settle")
         connection.execute("RELEASE settle")
         return found >= settlement.count
+
+    def finish(self, connection: Connection, finished: Sequence[FinishedRow]) -> int:
+        """Record jobs that are done, and return how many were held."""
+        return connection.executemany(_FINISH, map(astuple, finished)).rowcount
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[history.Begun]:
         """Complete the statistics of a settlement. Return the minutes whose waiting jobs must still be counted."""
@@ -433,21 +436,3 @@ def plain_values(index: int) -> str:
 def _insertion(count: int) -> str:
     """Return the statement for `count` plain jobs, which is a power of two."""
     return f"{INSERT_PLAIN} VALUES " + ", ".join(f"({plain_values(index)})" for index in range(count))
-
-
-def _finish(connection: Connection, finished: list[FinishedRow]) -> int:
-    """Record jobs that are done, and return how many were held.
-
-    This cost matters only for jobs that take less than a millisecond. Most of those have the same times and result as
-    their neighbours, and recording them together takes a third of the time.
-    """
-    found = 0
-    single: list[FinishedRow] = []
-    for values, group in groupby(finished, _all_but_seq):
-        alike = list(group)
-        if len(alike) < _ALIKE:
-            single += alike
-        else:
-            places = msgspec.json.encode([each.seq for each in alike]).decode()
-            found += connection.execute(_FINISH_ALIKE, (*values, places)).rowcount
-    return found + (connection.executemany(_FINISH, map(astuple, single)).rowcount if single else 0)

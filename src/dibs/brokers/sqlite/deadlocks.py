@@ -19,6 +19,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from dibs.brokers.sqlite.job_table import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.locks import is_held
 
@@ -32,7 +33,7 @@ _INTERRUPTED = (
 )
 
 
-class OwnConnection(sqlite3.Connection):
+class OwnConnection(JobConnection):
     """A connection that dibs opened."""
 
     #: The thread that last tried to begin a write transaction.

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Any, cast
 
+import msgspec
+
 from dibs.brokers.sql import pauses
-from dibs.brokers.sql.job_table import CLAIMED, INSERT_PLAIN, JobTable, plain_values
+from dibs.brokers.sql.job_table import CLAIMED, DONE, INSERT_PLAIN, JobTable, plain_values
+from dibs.brokers.sql.settlement import FinishedRow
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.model.keys import KEYS
@@ -18,20 +23,35 @@ FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceErr
 #: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
 INSERT_ONE = f"{INSERT_PLAIN} SELECT {plain_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"  # noqa: S608 -- of constants
 #: A claim in one statement, which is faster for one job and slower for a hundred. It takes no job with keys. It takes
-#: nothing if the schema has changed, a task is paused, or a due job may have to go first. Newer SQLite would turn an
-#: EXISTS for the version into a join, and then sort all ready jobs.
+#: nothing if the schema has changed, a task is paused, or a due or parked job may have to go first. Newer SQLite
+#: would turn an EXISTS for the version into a join, and then sort all ready jobs.
 CLAIM_ALONE = f"""
 UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = 0 AND queue = ?2
         AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?2 AND paused = 1)
         AND (SELECT version FROM dibs_meta) = {SCHEMA_VERSION}
         AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE state = 1 AND queue = ?2 AND due <= ?4)
-        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2 AND line >= '')
+        AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = ?2)
         AND NOT {pauses.ANY}
     ORDER BY priority DESC, seq LIMIT ?3)
 AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
 RETURNING {CLAIMED}
 """  # noqa: S608
+# Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
+_FINISH_TOGETHER = f"{DONE}, result = dibs_result(seq) WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"  # noqa: S608
+#: The number of jobs from which it is faster than single updates.
+_TOGETHER = 4
+_shared_values = attrgetter("started", "ended", "worker", "note", "receipt")
+
+
+class JobConnection(sqlite3.Connection):
+    """A connection on which `SqliteJobTable` can finish jobs."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        #: The result for each `seq`, while a statement stores them.
+        self.results: dict[int, bytes | None] = {}
+        self.create_function("dibs_result", 1, self.results.get)
 
 
 class SqliteJobTable(JobTable):
@@ -56,6 +76,28 @@ class SqliteJobTable(JobTable):
         finally:
             driver.text_factory = lenient
         return super().read_ready(connection, queue, limit)
+
+    def finish(self, connection: Connection, finished: Sequence[FinishedRow]) -> int:
+        """Record neighbours with the same times in one statement, which takes less than half of the time.
+
+        This cost matters only for jobs that take less than a millisecond, and most of those have such neighbours.
+        """
+        results = cast("JobConnection", connection).results
+        found = 0
+        single: list[FinishedRow] = []
+        for values, group in groupby(finished, _shared_values):
+            together = list(group)
+            if len(together) < _TOGETHER:
+                single += together
+                continue
+            try:
+                results |= {each.seq: each.result for each in together}
+                found += connection.execute(
+                    _FINISH_TOGETHER, (*values, msgspec.json.encode([*results]).decode())
+                ).rowcount
+            finally:
+                results.clear()
+        return found + (super().finish(connection, single) if single else 0)
 
     def drop_large_bodies(self, connection: Connection, ids: Iterable[str]) -> None:
         """Delete the bodies without overwriting their pages, which would triple the cost of such a job."""
