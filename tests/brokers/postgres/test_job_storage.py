@@ -20,9 +20,11 @@ ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
 def test_no_statement_of_the_default_job_table_is_inherited():
     methods = {name for name, _ in inspect.getmembers(JobTable, inspect.isfunction)}
 
-    # `reschedule` runs the engine's own statements. Only the default `claim` and `settle` call the last three.
+    # `reschedule` runs the engine's own statements, and `claim_plain` has none.
+    # Only the default `claim` and `settle` call the last three.
     assert methods - vars(PostgresJobTable).keys() == {
         "now",
+        "claim_plain",
         "reschedule",
         "read_ready",
         "finish",

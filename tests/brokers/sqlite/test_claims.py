@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from dibs.brokers.sql import cancels, counts, dead, job_table, ledger, runs
+from dibs.brokers.sql import cancels, counts, dead, job_table, ledger, rows, runs
 from dibs.brokers.sql import consumer as consumers
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.brokers.sqlite import depths
-from dibs.brokers.sqlite.job_table import _FINISH_TOGETHER, CLAIM_ALONE, JOBS
+from dibs.brokers.sqlite.job_table import _FINISH_TOGETHER, _READY_PLAIN, CLAIM_ALONE, JOBS
 from dibs.brokers.tables import pruning, queries, tags
 from dibs.errors import ReceiptLost
 from dibs.model.keys import KEYS
@@ -53,6 +53,7 @@ _NAMED = defaultdict(lambda: 1)
     ("statement", "values", "index"),
     [
         (job_table._READY, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
+        (_READY_PLAIN, ("a", 1), "INDEX dibs_ready (state=? AND queue=?)"),
         (job_table._HOLD, (1, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
         (job_table._HOLD_RANGE, (1, 1, 1, 2), "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
         (_FINISH_TOGETHER, (1, 1, "w", None, 1, "[]"), "INTEGER PRIMARY KEY (rowid=?)"),
@@ -224,6 +225,27 @@ def test_a_hundred_jobs_with_results_of_their_own_are_recorded_by_one_statement(
     assert not consumer._connection.results
 
 
+@pytest.mark.parametrize("column", [name for name in rows.ClaimedRow.__struct_fields__ if name not in {"id", "seq"}])
+def test_the_shortcut_for_plain_jobs_drops_no_column(broker: SqlBroker, column: str) -> None:
+    broker.send([job("a"), job("a")])
+    consumer = broker.consume(["a"], limit=2)
+    connection = consumer._connection
+    texts = {
+        "task": "t",
+        "content_type": "c",
+        "headers": '{"a":1}',
+        "properties": '{"a":1}',
+        "error": "e",
+        "body": b"b",
+    }
+    connection.execute(f"UPDATE dibs_jobs SET {column} = ? WHERE seq = 2", (texts.get(column, 2),))
+    read = [rows.ClaimedRow(*row) for row in JOBS.read_ready(connection, "a", 2)]
+
+    got = consumer.receive(2)
+
+    assert got == rows.to_deliveries(read, "a", got[0].receipt[1])
+
+
 def test_a_claim_takes_no_job_between_those_that_it_chose(broker: SqlBroker) -> None:
     broker.send([job("a"), job("b"), job("a")])
     assert len(broker.consume(["a"], limit=2).receive(2)) == 2
@@ -250,7 +272,7 @@ def test_a_backlog_does_not_starve_a_unique_job_that_becomes_due(broker: SqlBrok
     consumer = broker.consume(["a"], limit=1)
     assert len(consumer.receive(1) + consumer.receive(1)) == 2
     due = now_ms() + 60_000
-    broker.send([unique := job("a", due=due, headers={KEYS: {"unique": "key"}})])
+    broker.send([unique := job("a", due=due, headers={KEYS: {"unique": "0" * 32}})])
     monkeypatch.setattr(time, "time_ns", lambda: (due + 1) * 10**6)
 
     assert unique.id in [each.message.id for _ in range(3) for each in consumer.receive(1)]

@@ -348,8 +348,13 @@ def check_owner(pid: int, *, is_open: bool) -> None:
 
 
 def _size(outcomes: Settled) -> int:
-    results = [len(outcome.result) for _, outcome in outcomes if isinstance(outcome, Done) and outcome.result]
-    failures = [ERROR_BYTES for _, outcome in outcomes if isinstance(outcome, _FAILED)]
-    messages = [each.message for each, _ in outcomes]
-    messages += [new for _, each in outcomes if type(each) is FannedOut for new in (each.message, *each.children)]
-    return sum([512 + len(each.body) for each in messages]) + sum(results) + sum(failures)
+    size = 0
+    for delivery, outcome in outcomes:
+        size += 512 + len(delivery.message.body)
+        if type(outcome) is Done:
+            size += len(outcome.result or b"")
+        elif type(outcome) is FannedOut:
+            size += sum([512 + len(each.body) for each in (outcome.message, *outcome.children)])
+        elif isinstance(outcome, _FAILED):
+            size += ERROR_BYTES
+    return size

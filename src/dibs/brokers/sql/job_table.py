@@ -28,7 +28,7 @@ from dibs.brokers.tables.queries import DUE, PARKED, PENDING, STALLED
 from dibs.brokers.tables.schema import insert_into
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 
 #: The index ranges of the ready and of the delayed jobs. A parked job that is due counts as ready, a
 #: pending job as delayed, and a stalled job as neither.
@@ -107,11 +107,12 @@ UPDATE dibs_jobs SET state = 0 WHERE seq IN (
 """
 CLAIMED = rows.columns(rows.ClaimedRow)
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `_PEEK`.
-_READY = f"""
-SELECT {CLAIMED} FROM dibs_jobs
+FROM_READY = """
+FROM dibs_jobs
 WHERE state = 0 AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)
 ORDER BY priority DESC, seq LIMIT ?2
-"""  # noqa: S608 -- of constants
+"""
+_READY = f"SELECT {CLAIMED} {FROM_READY}"
 # Served by the primary key.
 _HOLD = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq IN (SELECT value FROM json_each(?))"
 _HOLD_RANGE = "UPDATE dibs_jobs SET state = 2, receipt = ?, started = ? WHERE seq BETWEEN ? AND ?"
@@ -283,15 +284,17 @@ class JobTable:
         """Make at most `limit` due jobs ready."""
         connection.execute(_PROMOTE, (queue, now_ms(), limit))
 
+    def claim_plain(
+        self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str
+    ) -> list[Delivery] | None:
+        """Do as `claim` by a shortcut. None: not all of its jobs are plain, or there is no shortcut."""
+        del connection, queue, receipt, limit, name
+        return None
+
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> list[rows.ClaimedRow]:
         """Make at most `limit` ready jobs running, and return them."""
         claimed = list(starmap(rows.ClaimedRow, self.read_ready(connection, queue, limit)))
-        if seqs := [row.seq for row in claimed]:
-            first, last = min(seqs), max(seqs)
-            if last - first < len(seqs):  # a range needs no lookup per job
-                connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
-            else:
-                connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))
+        hold(connection, [row.seq for row in claimed], receipt)
         return claimed
 
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
@@ -436,3 +439,14 @@ def plain_values(index: int) -> str:
 def _insertion(count: int) -> str:
     """Return the statement for `count` plain jobs, which is a power of two."""
     return f"{INSERT_PLAIN} VALUES " + ", ".join(f"({plain_values(index)})" for index in range(count))
+
+
+def hold(connection: Connection, seqs: Sequence[int], receipt: int) -> None:
+    """Make these jobs running."""
+    if not seqs:
+        return
+    first, last = min(seqs), max(seqs)
+    if last - first < len(seqs):  # a range needs no lookup per job
+        connection.execute(_HOLD_RANGE, (receipt, now_ms(), first, last))
+    else:
+        connection.execute(_HOLD, (receipt, now_ms(), msgspec.json.encode(seqs).decode()))

@@ -103,6 +103,13 @@ _own_values = itemgetter(*map(_FIELDS.index, OWN))
 #: The fields that a job usually shares with its neighbours.
 _shared_values = itemgetter(*(place for place, name in enumerate(_FIELDS) if name not in OWN))
 _common_columns = attrgetter(*(name for name in MessageRow.__struct_fields__ if name not in {*OWN, "headers"}))
+#: The result columns for `to_plain_deliveries`. The first is NULL unless the others hold a whole, valid message.
+PLAIN = f"""
+iif(attempt = 1 AND crashes | suspect | private | returns = 0 AND length(body) > 0 AND keep BETWEEN 0 AND {LAST_MS}
+    AND ifnull(enqueued, 0) BETWEEN 0 AND {LAST_MS}
+    AND coalesce(due, expires, unknown_since, headers, properties, error) ISNULL, seq, NULL),
+id, enqueued, body, priority, keep, task, content_type
+"""
 
 #: White space beside JSON that pushes a private job's headers, errors and body onto overflow pages. SQLite erases
 #: those when it frees them, but leaves stale copies in a table's own pages when it moves rows between them.
@@ -329,6 +336,26 @@ def to_deliveries(claimed: Iterable[ClaimedRow], queue: str, receipt: int) -> li
     return [
         Delivery(message=message, receipt=(row.seq, receipt), returns=row.returns)
         for message, row in zip(to_messages(taken, queue), taken, strict=True)
+    ]
+
+
+def to_plain_deliveries(plain: Iterable[Any], queue: str, receipt: int) -> list[Delivery]:
+    """Do as `to_deliveries` for the columns `PLAIN`, which are in order."""
+    return [
+        Delivery(
+            message=Message(
+                body=body,
+                queue=queue,
+                id=job_id,
+                task=task,
+                content_type=content_type,
+                priority=priority,
+                enqueued=enqueued,
+                keep=keep / 1000,
+            ),
+            receipt=(seq, receipt),
+        )
+        for seq, job_id, enqueued, body, priority, keep, task, content_type in plain
     ]
 
 

@@ -172,8 +172,10 @@ class Transaction:
 
     def claim(self, queue: str, receipt: int, limit: int) -> list[Delivery]:
         """Claim at most `limit` ready jobs, in order."""
-        claimed = self._jobs.claim(self._connection, queue, receipt, limit)
-        return rows.to_deliveries(claimed, queue.removeprefix(self._prefix), receipt)
+        name = queue.removeprefix(self._prefix)
+        if (plain := self._jobs.claim_plain(self._connection, queue, receipt, limit, name=name)) is not None:
+            return plain
+        return rows.to_deliveries(self._jobs.claim(self._connection, queue, receipt, limit), name, receipt)
 
     def claim_parked(self, seqs: Sequence[int], queue: str, receipt: int, now: int) -> list[Delivery]:
         """Claim the parked jobs that the gate chose for this queue at `now`."""

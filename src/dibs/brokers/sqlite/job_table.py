@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 
-from dibs.brokers.sql import pauses
-from dibs.brokers.sql.job_table import CLAIMED, DONE, INSERT_PLAIN, JobTable, plain_values
+from dibs.brokers.sql import pauses, rows
+from dibs.brokers.sql.job_table import CLAIMED, DONE, FROM_READY, INSERT_PLAIN, JobTable, hold, plain_values
 from dibs.brokers.sql.settlement import FinishedRow
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.model.keys import KEYS
+from dibs.model.message import Delivery
+
+_T = TypeVar("_T")
 
 #: See `JobTable.faults`.
 FAULTS = (sqlite3.IntegrityError, sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError, UnicodeError)
@@ -37,6 +41,7 @@ UPDATE dibs_jobs SET state = 2, receipt = ?1, started = ?4 WHERE seq IN (
 AND (headers ISNULL OR NOT instr(headers, '{KEYS}'))
 RETURNING {CLAIMED}
 """  # noqa: S608
+_READY_PLAIN = f"SELECT {rows.PLAIN} {FROM_READY}"
 # Served by the primary key. A list of results in the statement, or a join with one, is as slow as single updates.
 _FINISH_TOGETHER = f"{DONE}, result = dibs_result(seq) WHERE receipt = ? AND seq IN (SELECT value FROM json_each(?))"  # noqa: S608
 #: The number of jobs from which it is faster than single updates.
@@ -64,18 +69,19 @@ class SqliteJobTable(JobTable):
         code = getattr(fault, "sqlite_errorcode", None)
         return code in (sqlite3.SQLITE_CONSTRAINT_UNIQUE, sqlite3.SQLITE_CONSTRAINT_PRIMARYKEY)
 
+    def claim_plain(
+        self, connection: Connection, queue: str, receipt: int, limit: int, *, name: str
+    ) -> list[Delivery] | None:
+        """Read only the columns that plain jobs use. The driver's cost is per column."""
+        found = _read(connection, _read_plain, queue, limit)
+        if found is None:
+            return None
+        hold(connection, [row[0] for row in found], receipt)
+        return rows.to_plain_deliveries(found, name, receipt)
+
     def read_ready(self, connection: Connection, queue: str, limit: int) -> list[Any]:
-        """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
-        driver = cast("sqlite3.Connection", connection)
-        lenient, driver.text_factory = driver.text_factory, str
-        try:
-            return super().read_ready(connection, queue, limit)
-        except sqlite3.OperationalError as error:
-            if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
-                raise
-        finally:
-            driver.text_factory = lenient
-        return super().read_ready(connection, queue, limit)
+        """See `JobTable.read_ready`."""
+        return _read(connection, super().read_ready, queue, limit)
 
     def finish(self, connection: Connection, finished: Sequence[FinishedRow]) -> int:
         """Record neighbours with the same times in one statement, which takes less than half of the time.
@@ -109,3 +115,28 @@ class SqliteJobTable(JobTable):
 
 
 JOBS = SqliteJobTable()
+
+
+def _read(connection: Connection, read: Callable[[Connection, str, int], _T], queue: str, limit: int) -> _T:
+    """Read with the driver's fast decoding, and with the connection's lenient one only for invalid UTF-8."""
+    driver = cast("sqlite3.Connection", connection)
+    lenient, driver.text_factory = driver.text_factory, str
+    try:
+        return read(connection, queue, limit)
+    except sqlite3.OperationalError as error:
+        if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
+            raise
+    finally:
+        driver.text_factory = lenient
+    return read(connection, queue, limit)
+
+
+def _read_plain(connection: Connection, queue: str, limit: int) -> list[Any] | None:
+    """Return the next ready jobs, or None at the first that is not plain."""
+    found = []
+    with closing(cast("sqlite3.Cursor", connection.execute(_READY_PLAIN, (queue, limit)))) as cursor:
+        for row in cursor:
+            if row[0] is None:
+                return None
+            found.append(row)
+    return found
