@@ -9,9 +9,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import cast
 
 from dibs.model.message import Message
+from dibs.worker.executor import relay
 from dibs.worker.executor.ipc import SupervisorLine
 from dibs.worker.executor.relay import Relay, SlotThread
 from dibs.worker.frames import Start
@@ -172,3 +174,21 @@ def _switches(threads: Crew, *, after: float = 0.0) -> int:
             if line.startswith("voluntary_ctxt_switches"):
                 count += int(line.split()[1])
     return count
+
+
+def test_the_watcher_looks_less_often_while_no_job_is_long(monkeypatch):
+    waits = []
+
+    def acquire(timeout):
+        waits.append(timeout)
+        return sum(waits) >= 1.0
+
+    monkeypatch.setattr(relay, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
+    watched = Relay(FakeLine())
+    watched.baton = SimpleNamespace(acquire=acquire)
+
+    watched.wait_for_baton()
+
+    assert waits[:10] == [0.001] * 10
+    assert max(waits) == 0.008
+    assert len(waits) < 200

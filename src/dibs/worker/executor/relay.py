@@ -2,7 +2,8 @@
 
 Python threads run one at a time, and a thread switch costs more than a short job. While jobs are short, one thread
 therefore keeps a lock, the baton, and runs them all in sequence. A second thread watches it, and takes the baton if
-one job lasts a millisecond. From then on, each thread takes one job and passes the baton on.
+one job lasts a millisecond, or up to eight after a long series of short jobs. From then on, each thread takes one job
+and passes the baton on.
 
 A job's duration can be measured only while one thread runs all jobs: otherwise a short job also waits for the other
 threads. So a thread periodically tries to keep the baton again.
@@ -22,6 +23,9 @@ from dibs.worker.frames import Start
 _SHORT = 0.0002
 #: Seconds for which a job that turns out to be long blocks the other threads.
 _TIMEOUT = 0.001
+#: Each look of the watcher costs three thread switches. While all jobs are short, it therefore waits for this share
+#: of the time that it has watched, up to these seconds.
+_SHARE, _LONGEST_TIMEOUT = 0.1, 0.008
 #: The initial trust of a try, and the maximum trust. A short job adds 1. Any other job subtracts only `_TRY`, because
 #: another program may have had the processor.
 _TRY, _MOST = 16, 64
@@ -53,11 +57,13 @@ class Relay:
     def wait_for_baton(self) -> None:
         """Block until this thread holds the baton."""
         with self._watching:
-            while not self.baton.acquire(timeout=-1 if self.is_idle else _TIMEOUT):
+            since, timeout = time.monotonic(), _TIMEOUT
+            while not self.baton.acquire(timeout=-1 if self.is_idle else timeout):
                 keeper, now = self.keeper, time.monotonic()
                 if keeper is not None and now - keeper.begun >= _TIMEOUT and keeper.let_go():
                     self._give_up(now)
                     return
+                timeout = min(max(_TIMEOUT, (now - since) * _SHARE), _LONGEST_TIMEOUT)
 
     def judge(self, seconds: float, now: float) -> None:
         """Record a job's duration. Called by the thread that kept the baton during the job."""
