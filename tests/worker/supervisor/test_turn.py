@@ -88,3 +88,16 @@ def test_a_turn_looks_for_no_replacement_while_all_executors_work(supervisor, mo
     supervisor._turn()
 
     assert searches == []
+
+
+@pytest.mark.parametrize(("held", "expected"), [(0, []), (1, []), (4, []), (5, [0.002]), (200, [0.002])])
+def test_outcomes_accumulate_only_while_several_jobs_are_prefetched(supervisor, child, monkeypatch, held, expected):
+    waits = []
+    monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
+    monkeypatch.setattr(time, "sleep", waits.append)
+    assign(child, held)
+    child.flush()
+
+    supervisor._turn()
+
+    assert waits == pytest.approx(expected)

@@ -121,3 +121,11 @@ def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
         child.kill()
         child.reap(is_waiting=True)
         child.close()
+
+
+def test_outcomes_accumulate_until_a_quarter_of_the_prefetched_jobs_have_ended():
+    window = PrefetchWindow(8)
+    end_jobs(window, 1000, gap=0.00002)
+
+    assert window.slack(8 + 100, window.progress) == pytest.approx(25 * 0.00002)
+    assert window.slack(8 + 100, window.progress + 0.001) < 0  # the last turn took that long

@@ -18,6 +18,9 @@ EVIDENCE = 8
 _FADING = 1 - 1 / EVIDENCE
 #: The maximum number of jobs that an executor holds.
 MOST = 256
+#: Outcomes accumulate until a quarter of the prefetched jobs should have ended, for at most these seconds. With
+#: longer waits, the executor runs out of jobs while a batch is stored.
+_BATCHES, _LONGEST_SLACK = 4, 0.002
 
 
 class PrefetchWindow:
@@ -63,6 +66,10 @@ class PrefetchWindow:
     def fall_back(self) -> None:
         """Stop prefetching until short jobs show again that it delays nothing."""
         self.size, self._row, self._pace = self._slots, 0, _FIRST_PACE
+
+    def slack(self, held: int, now: float) -> float:
+        """Return the seconds for which an executor with `held` jobs needs no attention: 0 without prefetched jobs."""
+        return self.progress + min(max(0, held - self._slots) // _BATCHES * self._pace, _LONGEST_SLACK) - now
 
     def is_stale(self, held: int, now: float) -> bool:
         """Return whether an executor with `held` jobs has prefetched jobs that wait behind a long one."""

@@ -7,6 +7,7 @@ it. In each turn it waits for events, stores outcomes, receives jobs for the fre
 from __future__ import annotations
 
 import logging
+import math
 import os
 import selectors
 import socket
@@ -164,6 +165,7 @@ class Supervisor:
 
     def _turn(self) -> None:
         has_signal = False
+        self._gather()
         news = self._selector.select(self._timeout())
         heard = time.monotonic()
         if len(news) == 1 and news[0][0].data is self._client and self._slots.is_idle:
@@ -194,6 +196,20 @@ class Supervisor:
         self._client.record()  # store the jobs that were just recalled: the next turn may be far off
         if self._client.failure is not None:
             self._fail(self._client.failure)
+
+    def _gather(self) -> None:
+        """Let outcomes accumulate for up to 2 ms while every executor has prefetched jobs.
+
+        A turn costs as much as dozens of short jobs. Woken by each outcome, the supervisor would fill a processor
+        with small batches.
+        """
+        now, slack = time.monotonic(), math.inf
+        for child in self._slots.children:
+            slack = min(slack, child.window.slack(len(child.running), now))
+            if slack <= 0 or child.is_clogged:
+                return
+        if self._slots.children:
+            time.sleep(slack)
 
     def _timeout(self) -> float:
         """Return how long this turn may wait for events."""
